@@ -8,25 +8,39 @@ ARGS ?=
 # All that is ever built for release: packages that are chosen together share their libraries, others would build them again.
 RELEASE := cargo build --release --locked $(addprefix -p dujiang-,cli bank lists lab testkit logs)
 
-.PHONY: help up down build test drill chaos bench bench-ledger bench-ledger-large bench-observe bench-end-of-day lint clean
+.PHONY: help up down build release test test-engines test-full drill chaos bench bench-ledger bench-ledger-large bench-observe bench-end-of-day lint clean
 
 help: ## this list
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' Makefile
 
 up: build ## build and run everything of examples/two-regions.yaml until Ctrl-C
-	$(TARGET)/release/dujiang up -f $(MANIFEST) $(ARGS)
+	$(TARGET)/debug/dujiang up -f $(MANIFEST) $(ARGS)
 
 down: ## stop what `up --detach` or a killed `up` left running
-	$(TARGET)/release/dujiang down $(ARGS)
+	$(TARGET)/debug/dujiang down $(ARGS)
 
-build: ## the release binaries with the web console, and PostgreSQL if it is missing
+# Selects the same features as the tests do, so that `make test` reuses everything compiled here.
+build: ## build the binaries and the console for local use; installs missing packages
+	@scripts/install-deps up
+	@scripts/build-console
+	cargo build --locked --workspace --features dujiang-sdk/testing --bin dujiang --bin dujiang-bank
+
+release: ## build fully optimized binaries
 	@scripts/install-deps up
 	@scripts/build-console
 	$(RELEASE) --bin dujiang --bin dujiang-bank
 
-test: ## all tests, and what they need if it is missing
+test: ## unit and integration tests and the main whole-platform scenarios; ARGS=SUBSTRING selects tests
 	@scripts/install-deps test
-	@scripts/test $(ARGS)
+	@scripts/test default $(ARGS)
+
+test-engines: ## short tests that need root
+	@scripts/install-deps test
+	@scripts/test engines $(ARGS)
+
+test-full: ## all remaining tests: long whole-platform scenarios and API fuzzing
+	@scripts/install-deps test
+	@scripts/test full $(ARGS)
 
 # Strict: a figure beyond its limit is a failure, too.
 drill: build ## kill a data center under load and prove that nothing acknowledged is lost
@@ -39,18 +53,18 @@ chaos: ## break networks, disks, clocks and processes in every way, into docs/fa
 	$(RELEASE) --bins
 	$(TARGET)/release/chaos $(ARGS)
 
-bench: build ## the figures, each beside its peer's in the same run
+bench: release ## the figures, each beside its peer's in the same run
 	@scripts/install-deps bench
 	bench/run $(ARGS)
 
-bench-ledger: build ## transfers per second beside pgbench's TPC-B
+bench-ledger: release ## transfers per second beside pgbench's TPC-B
 	$(RELEASE) --example saturate
 	TARGET=$(TARGET) bench/ledger/run.py $(ARGS)
 
 bench-ledger-large: ## the same load on up to ten million accounts: an hour, and 60 GB of disk
 	$(MAKE) bench-ledger ARGS="growth --sizes 100000,1000000,10000000 $(ARGS)"
 
-bench-observe: build ## what observation costs, and how fast it answers, beside its peers
+bench-observe: release ## what observation costs, and how fast it answers, beside its peers
 	@scripts/install-deps bench
 	$(RELEASE) --example saturate --example measure
 	bench/run collecting logs viewers payments $(ARGS)

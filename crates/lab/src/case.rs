@@ -25,7 +25,6 @@ use crate::customers::{Loads, Within};
 use crate::disk::Disk;
 use crate::fault::{Fault, Ground, LASTS, Target};
 use crate::nets::{Lab, LabError};
-use crate::observer::Observer;
 use crate::payments;
 
 /// After a fault was mended every unit has to be whole, and customers paid in it, within this: a base backup on a busy machine
@@ -149,8 +148,6 @@ pub enum CaseError {
 pub struct Bench {
     /// What there is to break.
     pub ground: Ground,
-    /// The eye on its databases.
-    pub observer: Observer,
     seed: u64,
 }
 
@@ -191,8 +188,7 @@ impl Bench {
         let disk = if extras.disk { Some(Disk::install(cluster.data(), &first_dc())?) } else { None };
         cluster.whole().await?;
         books::open(lab, &cluster);
-        let observer = Observer::start(&cluster.platform()?);
-        Ok(Self { ground: Ground { lab: lab.clone(), cluster, disk, clock }, observer, seed })
+        Ok(Self { ground: Ground { lab: lab.clone(), cluster, disk, clock }, seed })
     }
 
     fn cluster(&self) -> &Cluster {
@@ -349,7 +345,7 @@ impl Bench {
         result: &mut Finding,
         load: Option<(&str, Timestamp)>,
     ) -> Result<(), CaseError> {
-        result.wrong.extend(self.observer.take_twice().into_iter().take(3));
+        result.wrong.extend(self.ground.cluster.primaries().take_conflicts().into_iter().take(3));
         if let Some((run, began)) = load {
             let (outage_s, acknowledged) = payments::outage(&self.cluster().journal(), run, began)?;
             (result.outage_s, result.acknowledged) = (Some(outage_s), acknowledged);

@@ -80,10 +80,8 @@ mod tests {
     #[test]
     fn a_program_goes_by_the_clock_or_it_is_told() {
         let folder = tempfile::tempdir().unwrap();
-        let Some(clock) = Clock::make(folder.path()).unwrap() else {
-            eprintln!("SKIPPED: libfaketime is not installed");
-            return;
-        };
+        let clock =
+            Clock::make(folder.path()).unwrap().expect("libfaketime is missing: scripts/install-deps test");
         for by_s in [3_600, -3_600, 0] {
             clock.set(by_s).unwrap();
         }

@@ -5,16 +5,17 @@
 //! nothing is left over, also when a test is killed.
 
 use std::env;
+use std::fs;
 use std::io;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
 use nix::unistd::geteuid;
 
-/// Set to 1, tests that need the laboratory pass without it where it cannot be had, and say so.
-pub const ENV_SKIP: &str = "DUJIANG_SKIP_LAB";
 /// Tells a program that it is inside already.
 const ENV_INSIDE: &str = "DUJIANG_LAB_INSIDE";
+/// Names the file that a re-executed test writes to once its body has completed.
+const ENV_COMPLETED: &str = "DUJIANG_LAB_COMPLETED";
 /// What the laboratory stands on, tried before anything else.
 const PROBE: &str = "test -r /dev/net/tun && test -w /dev/net/tun || { echo '/dev/net/tun cannot be opened' >&2; \
                      exit 1; }; /usr/sbin/ip tuntap add dev probe mode tun && mount -t tmpfs none /mnt";
@@ -24,7 +25,7 @@ const PROBE: &str = "test -r /dev/net/tun && test -w /dev/net/tun || { echo '/de
 pub enum EnterError {
     /// The kernel, or whoever configured it, does not let us have one.
     #[error(
-        "no laboratory of networks can be made here: {0}; run as root, or allow unprivileged user namespaces and access to /dev/net/tun, or set {ENV_SKIP}=1"
+        "no laboratory of networks can be made here: {0}; run as root, or allow unprivileged user namespaces and access to /dev/net/tun"
     )]
     Impossible(String),
     /// A program is missing.
@@ -69,21 +70,23 @@ pub fn enter() -> Result<(), EnterError> {
     Err(EnterError::Run(around(&program.to_string_lossy(), &args).exec()))
 }
 
-/// Runs a test of this name inside: outside, the test program is started once more for that test alone.
+/// Re-executes the test `name` (its full path) inside the namespaces, where `body` runs.
 ///
 /// # Panics
-/// If it fails inside, or if there is no laboratory here and nobody said that this is fine.
+/// If the namespaces cannot be created, if the test fails, or if `name` selects no test that reaches this function.
 pub fn test(name: &str, body: impl FnOnce()) {
-    if is_inside() {
-        return body();
+    if let Some(marker) = env::var_os(ENV_COMPLETED) {
+        body();
+        return fs::write(marker, name).expect("cannot write the completion marker");
     }
     if let Err(error) = check() {
-        assert!(env::var_os(ENV_SKIP).is_some_and(|value| value == "1"), "{error}");
-        eprintln!("SKIPPED: {name} was not run: {error}");
-        return;
+        panic!("{error}");
     }
+    let marker = tempfile::NamedTempFile::new().expect("cannot create the completion marker");
     let program = env::current_exe().map(|path| path.to_string_lossy().into_owned());
-    let args = [name, "--exact", "--nocapture"].map(str::to_owned);
-    let status = program.and_then(|program| around(&program, &args).status());
+    let args = [name, "--exact", "--include-ignored", "--nocapture"].map(str::to_owned);
+    let status =
+        program.and_then(|program| around(&program, &args).env(ENV_COMPLETED, marker.path()).status());
     assert!(status.as_ref().is_ok_and(std::process::ExitStatus::success), "{name} inside: {status:?}");
+    assert!(fs::read_to_string(marker.path()).is_ok_and(|ran| ran == name), "{name} did not run");
 }

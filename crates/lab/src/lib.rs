@@ -16,7 +16,6 @@ pub mod fault;
 pub mod kept;
 pub mod link;
 pub mod nets;
-pub mod observer;
 pub mod page;
 pub mod payments;
 pub mod sequence;

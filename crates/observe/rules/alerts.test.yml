@@ -1,5 +1,5 @@
 # Run by `promtool test rules`: what each alert is about happens, and what looks like it does not. That our processes tell series with
-# these names and labels is seen on a whole platform (crates/testkit/tests/platform/figures.rs); `instance` and `job` are left out.
+# these names and labels is seen on a whole platform (crates/testkit/tests/it/platform/figures.rs); `instance` and `job` are left out.
 rule_files: [alerts.yml]
 evaluation_interval: 10s
 tests:

@@ -16,6 +16,7 @@ use tokio::process::Command;
 use crate::journal::{Journal, JournalError};
 use crate::load::{Load, LoadError, Mix, Options as LoadOptions, Patience};
 use crate::platform::{BANK, LISTS, Platform, PlatformError};
+use crate::primaries::PrimaryMonitor;
 use crate::processes::{self, Kind, Process};
 use crate::status::{Control, Goal, Status, StatusError};
 use crate::verify::{self, Report, UnitSource, VerifyError};
@@ -46,6 +47,7 @@ pub struct Cluster {
     nets: Nets,
     programs: PathBuf,
     reaper: Child,
+    primaries: PrimaryMonitor,
     _turn: Option<File>,
 }
 
@@ -142,7 +144,8 @@ impl Cluster {
         let data = folder.path().join("data");
         let reaper = reaper(&programs, &data).map_err(ClusterError::io("start the reaper"))?;
         let text = manifest(&nets, None);
-        let cluster = Self { folder: Some(folder), data, nets, programs, reaper, _turn: turn };
+        let primaries = PrimaryMonitor::start(&data);
+        let cluster = Self { folder: Some(folder), data, nets, programs, reaper, primaries, _turn: turn };
         fs::write(cluster.manifest(), text).map_err(ClusterError::io("write the manifest"))?;
         Ok(cluster)
     }
@@ -185,6 +188,11 @@ impl Cluster {
     /// The platform's folder.
     pub fn data(&self) -> &Path {
         &self.data
+    }
+
+    /// The split-brain monitor. Dropping the cluster panics if it has seen a conflict that was not taken.
+    pub fn primaries(&self) -> &PrimaryMonitor {
+        &self.primaries
     }
 
     /// A journal for loads of this platform.
@@ -330,7 +338,7 @@ impl Drop for Cluster {
         {
             tracing::error!(%error, "processes of a test platform are left over");
         }
-        if std::thread::panicking()
+        if (std::thread::panicking() || self.primaries.has_conflicts())
             && let Some(folder) = self.folder.take()
         {
             // What the processes logged is what one looks for first.

@@ -13,6 +13,7 @@ pub mod load;
 pub mod losses;
 mod other_bank;
 pub mod platform;
+pub mod primaries;
 pub mod processes;
 pub mod request;
 pub mod silence;

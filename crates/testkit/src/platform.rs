@@ -176,7 +176,7 @@ pub fn password(secret: &[u8], unit: &UnitId, role: &str) -> String {
     })
 }
 
-fn subfolders(path: &Path) -> Result<Vec<PathBuf>, PlatformError> {
+pub(crate) fn subfolders(path: &Path) -> Result<Vec<PathBuf>, PlatformError> {
     let fail = |source| PlatformError::Read { path: path.to_owned(), source };
     let mut folders = Vec::new();
     for entry in fs::read_dir(path).map_err(fail)? {

@@ -1,5 +1,5 @@
-//! What must never be, not even once: a test that passes when it is repeated does not undo it. So it is written down for
-//! the end of the whole run.
+//! Records ledger invariant violations for the test runner, so that one found by a subprocess, such as a drill, fails the
+//! run even if no test inspects that subprocess's result.
 
 use std::fmt::Debug;
 use std::path::Path;

@@ -24,11 +24,9 @@ async fn a_taken_port_is_named() {
 }
 
 #[tokio::test]
+#[ignore = "engines: needs root to run PostgreSQL as another user"]
 async fn a_folder_postgresql_may_not_enter_is_named() {
-    if !Uid::effective().is_root() {
-        eprintln!("skipped: PostgreSQL runs as ourselves here, who may enter our own folders");
-        return;
-    }
+    assert!(Uid::effective().is_root(), "this test needs root");
     let dir = folder();
     fs::set_permissions(dir.path(), Permissions::from_mode(0o700)).unwrap();
     let error = Replica::open(settings(dir.path(), "a")).await.unwrap_err().chain();
@@ -54,13 +52,11 @@ impl Drop for Disk<'_> {
 }
 
 #[tokio::test]
+#[ignore = "engines: needs root to mount a file system"]
 async fn a_full_disk_ends_the_primary_and_loses_nothing() {
     let dir = folder();
     let at = dir.path().join("a");
-    let Some(_disk) = Disk::mount(&at, "160m") else {
-        eprintln!("skipped: a small file system can only be mounted by root");
-        return;
-    };
+    let _disk = Disk::mount(&at, "160m").expect("cannot mount a file system");
     let a = Node::primary(dir.path(), "a", &set(0, &[])).await;
     a.replica.set_sync(&set(0, &[])).await.unwrap();
     a.replica.open_admission().await.unwrap();

@@ -74,37 +74,41 @@ async fn a_crash_is_known_at_once_and_nothing_is_started_behind_the_agents_back(
     assert_eq!(Guarded::of(&a).exit().unwrap().signal, Some(Signal::SIGKILL as i32));
 }
 
+async fn assert_start_fails(node: &Node, reason: &str) {
+    let error = node.replica.start().await.unwrap_err().chain();
+    assert!(error.contains(reason), "{error}");
+    assert_eq!(node.replica.observe().await.unwrap(), Process::Stopped { sealed: None });
+    assert!(node.processes().is_empty());
+}
+
+#[tokio::test]
+#[ignore = "engines: needs root to change a directory's owner"]
+async fn wrong_data_directory_ownership_is_reported() {
+    let dir = folder();
+    let a = node(dir.path(), "a").await;
+    let set_owner = |uid, gid| chown(&a.data(), Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid))).unwrap();
+    let original = fs::metadata(a.data()).unwrap();
+    set_owner(0, 0);
+    assert_start_fails(&a, "wrong ownership").await;
+    set_owner(original.uid(), original.gid());
+    a.replica.start().await.unwrap();
+    a.position().await;
+}
+
 #[tokio::test]
 async fn what_keeps_postgresql_from_starting_is_told_and_is_not_starting() {
     let dir = folder();
     let a = node(dir.path(), "a").await;
-    let told = async |node: &Node, reason: &str| {
-        let error = node.replica.start().await.unwrap_err().chain();
-        assert!(error.contains(reason), "{error}");
-        assert_eq!(node.replica.observe().await.unwrap(), Process::Stopped { sealed: None });
-        assert!(node.processes().is_empty());
-    };
     let mode = |mode| fs::set_permissions(a.data(), Permissions::from_mode(mode)).unwrap();
     mode(0o777);
-    told(&a, "invalid permissions").await;
+    assert_start_fails(&a, "invalid permissions").await;
     mode(0o700);
-    if Uid::effective().is_root() {
-        let give = |uid: u32, gid: u32| {
-            chown(&a.data(), Some(Uid::from_raw(uid)), Some(Gid::from_raw(gid))).unwrap();
-        };
-        give(0, 0);
-        told(&a, "wrong ownership").await;
-        let inside = fs::metadata(a.data().join("PG_VERSION")).unwrap();
-        give(inside.uid(), inside.gid());
-    } else {
-        eprintln!("skipped the wrong owner: only root can give a folder away");
-    }
     let mut broken = Of::the(&a, dir.path()).settings();
     broken.tuning = Tuning { shared_buffers_mb: 0, ..broken.tuning };
-    told(&Node::with(broken).await, "shared_buffers").await;
+    assert_start_fails(&Node::with(broken).await, "shared_buffers").await;
     let version = fs::read(a.data().join("PG_VERSION")).unwrap();
     fs::write(a.data().join("PG_VERSION"), "9\n").unwrap();
-    told(&a, "incompatible").await;
+    assert_start_fails(&a, "incompatible").await;
     fs::write(a.data().join("PG_VERSION"), version).unwrap();
     // Nothing of all that has left a trace.
     a.replica.start().await.unwrap();
@@ -230,16 +234,11 @@ fn is_doomed(pid: i32) -> bool {
 }
 
 #[tokio::test]
+#[ignore = "engines: needs root to freeze a file system"]
 async fn a_disk_that_hangs_is_seen_by_the_write_and_ends_with_the_lease() {
-    if !Uid::effective().is_root() {
-        eprintln!("skipped: only root can freeze a file system");
-        return;
-    }
+    assert!(Uid::effective().is_root(), "this test needs root");
     let dir = folder();
-    let Some(disk) = Disk::make(dir.path()) else {
-        eprintln!("skipped: no file system of its own can be mounted here");
-        return;
-    };
+    let disk = Disk::make(dir.path()).expect("cannot mount a file system");
     // Logs and records lie elsewhere: the guard is to be watched.
     let mut on_disk = settings(dir.path(), "a");
     (on_disk.run, on_disk.log) = (dir.path().join("run"), dir.path().join("log"));

@@ -80,7 +80,10 @@ impl StandIn {
     pub(crate) fn play(part: &Part, log: &Path, env: &BTreeMap<&str, String>) -> Self {
         let log = File::options().create(true).append(true).open(log).unwrap();
         let mut command = Command::new(std::env::current_exe().unwrap());
-        command.args(["--exact", "stand_in::plays_its_part", "--nocapture"]);
+        let filter = ["--exact", "stand_in::plays_its_part", "--ignored"];
+        let listed = Command::new(command.get_program()).args(filter).arg("--list").output().unwrap();
+        assert!(String::from_utf8_lossy(&listed.stdout).contains(": test"), "no test matches {filter:?}");
+        command.args(filter).arg("--nocapture");
         command.env(ENV, serde_json::to_string(part).unwrap()).envs(env);
         command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         Self(command.spawn().unwrap())
@@ -124,10 +127,10 @@ impl Drop for StandIn {
     }
 }
 
-/// Does nothing but when run by [`StandIn`].
 #[test]
+#[ignore = "subprocess: StandIn runs it"]
 fn plays_its_part() {
-    let Ok(part) = std::env::var(ENV) else { return };
+    let part = std::env::var(ENV).unwrap();
     let part: Part = serde_json::from_str(&part).unwrap();
     let runtime = tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
     runtime.block_on(async {

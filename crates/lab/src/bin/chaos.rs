@@ -212,7 +212,7 @@ async fn weather(lab: &Lab, args: &Args, minutes: u64) -> Result<bool, Box<dyn E
         println!(
             "{} minute {minute}: {} primaries seen so far, {} payments",
             Timestamp::now(),
-            bench.observer.reigns().len(),
+            bench.ground.cluster.primaries().intervals().len(),
             load.acknowledged()
         );
     }

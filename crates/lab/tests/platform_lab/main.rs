@@ -10,7 +10,6 @@ use std::env;
 use std::future::Future;
 use std::process::Command;
 
-use dujiang_lab::enter::ENV_SKIP;
 use dujiang_lab::nets::Lab;
 use dujiang_testkit::cluster::{Cluster, take_turn};
 
@@ -28,20 +27,20 @@ fn lab<F: Future<Output = ()>>(name: &str, body: impl FnOnce(Lab) -> F) {
     });
 }
 
-/// Whoever has no laboratory is told so, unless he has said that this is fine.
 #[test]
 fn without_a_laboratory_its_tests_fail_and_say_why() {
-    let run = |skip: &str| {
-        let mut test = Command::new(env::current_exe().unwrap());
-        test.args(["wire::packets_take_their_time_and_cuts_are_one_way", "--exact", "--nocapture"]);
-        // Nothing that makes namespaces is found there.
-        let output = test.env("PATH", "/nonexistent").env(ENV_SKIP, skip).output().unwrap();
-        (output.status.success(), String::from_utf8_lossy(&output.stderr).into_owned())
-    };
-    let (passed, said) = run("0");
-    assert!(!passed && said.contains("cannot run unshare"), "{said}");
-    let (passed, said) = run("1");
-    assert!(passed && said.contains("SKIPPED"), "{said}");
+    let mut test = Command::new(env::current_exe().unwrap());
+    test.args(["wire::packets_take_their_time_and_cuts_are_one_way", "--exact", "--ignored", "--nocapture"]);
+    let output = test.env("PATH", "/nonexistent").output().unwrap();
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(!output.status.success() && stderr.contains("cannot run unshare"), "{stderr}");
+}
+
+#[test]
+#[should_panic(expected = "did not run")]
+#[ignore = "engines: needs network namespaces"]
+fn a_re_executed_test_fails_if_its_name_selects_nothing() {
+    dujiang_lab::enter::test("renamed::test", || {});
 }
 
 /// A platform with its control plane in the three data centers, whole.

@@ -4,7 +4,6 @@ use std::time::Duration;
 
 use dujiang_lab::books;
 use dujiang_lab::nets::Lab;
-use dujiang_lab::observer::Observer;
 use dujiang_testkit::cluster::PATIENCE;
 use dujiang_testkit::journal::{self, Line, Outcome};
 use dujiang_testkit::load::{Load, Mix, Options, Patience};
@@ -22,6 +21,7 @@ const SHORT: Patience = Patience { answer: Duration::from_secs(2), attempts: 1 }
 /// Customers inside the isolated data center keep asking its gateway. The last answer they get comes before the new
 /// primary of their unit begins; the old one has ended by then.
 #[test]
+#[ignore = "engines: needs network namespaces"]
 fn an_isolated_primary_has_stopped_before_the_next_one_begins() {
     lab("partition::an_isolated_primary_has_stopped_before_the_next_one_begins", |lab| async move {
         let cluster = platform(&lab).await;
@@ -29,7 +29,6 @@ fn an_isolated_primary_has_stopped_before_the_next_one_begins() {
         let place = Lab::place(home.as_str());
         books::open(&lab, &cluster);
         let known = cluster.platform().unwrap();
-        let observer = Observer::start(&known);
         let load = cluster.load(RATE, Mix::PAYMENTS, 1).await.unwrap();
 
         // Beside those outside, there are customers within.
@@ -77,10 +76,10 @@ fn an_isolated_primary_has_stopped_before_the_next_one_begins() {
         within.join().unwrap().unwrap();
         let summary = load.stop().await.unwrap();
 
-        let reigns = observer.reigns();
-        let of_unit: Vec<_> = reigns.iter().filter(|reign| reign.unit == unit).collect();
-        let old = of_unit.iter().find(|reign| reign.dc == home).unwrap();
-        let new = of_unit.iter().find(|reign| reign.dc != home).unwrap();
+        let intervals = cluster.primaries().intervals();
+        let of_unit: Vec<_> = intervals.iter().filter(|interval| interval.unit == unit).collect();
+        let old = of_unit.iter().find(|interval| interval.dc == home).unwrap();
+        let new = of_unit.iter().find(|interval| interval.dc != home).unwrap();
         let mut last_answer = None;
         let mut count = 0;
         journal::scan(&journal, |line| {
@@ -100,7 +99,7 @@ fn an_isolated_primary_has_stopped_before_the_next_one_begins() {
         assert!(old.until < new.from, "{of_unit:?}");
         // Of all answers until the network was whole again.
         assert!(last_answer.unwrap() < new.from);
-        assert_eq!(observer.take_twice(), [""; 0]);
+        assert_eq!(cluster.primaries().take_conflicts(), [""; 0]);
         assert!(summary.total.acknowledged > 100, "{:#?}", summary.total);
         // The books are checked against the journal of all customers, those within included.
         let merged = cluster.journal();

@@ -53,6 +53,7 @@ async fn round_trip(stream: &mut TcpStream) -> Duration {
 }
 
 #[test]
+#[ignore = "engines: needs network namespaces"]
 fn packets_take_their_time_and_cuts_are_one_way() {
     lab("wire::packets_take_their_time_and_cuts_are_one_way", |lab| async move {
         echo(&lab, "chengdu-1", "10.77.11.1:900");

@@ -64,7 +64,7 @@ impl Load {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-#[ignore = "takes minutes: make bench-end-of-day"]
+#[ignore = "bench: make bench-end-of-day"]
 async fn a_million_accounts() {
     let accounts = std::env::var("ACCOUNTS").ok().map_or(ACCOUNTS, |text| text.parse().unwrap());
     let mut world = World::new(1).await;
