@@ -73,11 +73,26 @@ export type ReplicaState =
   | { name: 'following'; from: string; epoch: number; streaming: boolean }
   | { name: 'primary'; epoch: number; open: boolean };
 
+export interface ReplicaHealth {
+  damage: string | null;
+  remedy: string | null;
+  replay: { mode: 'running' | 'paused' | 'delayed'; lag_bytes: number; lag_ms: number } | null;
+  quarantine: { path: string; cause: string } | null;
+  last_request: { requested_at: string; error: string | null } | null;
+}
+
+export interface RebuildRequest {
+  dc: string;
+  epoch: number;
+  requested_at: string;
+}
+
 export interface ReplicaView {
   known: boolean;
   age_ms: number | null;
   report: {
     state: ReplicaState;
+    health?: ReplicaHealth;
     position: { timeline: number; flushed: string } | null;
     replayed: string | null;
     note: string;

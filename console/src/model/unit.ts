@@ -67,6 +67,8 @@ export type ReplicaWord =
   | 'init'
   | 'clone'
   | 'rewind'
+  | 'rebuild'
+  | 'damaged'
   | 'stopped'
   | 'starting'
   | 'detached'
@@ -78,9 +80,10 @@ export type ReplicaWord =
 export function replicaWord(replica: ReplicaView | undefined): ReplicaWord {
   const state = replica?.known ? replica.report?.state : undefined;
   if (!state) return 'unknown';
+  if (state.name !== 'preparing' && replica?.report?.health?.damage) return 'damaged';
   switch (state.name) {
     case 'preparing':
-      return state.work === 'init' || state.work === 'rewind' ? state.work : 'clone';
+      return state.work === 'init' || state.work === 'rewind' || state.work === 'rebuild' ? state.work : 'clone';
     case 'following':
       return state.streaming ? 'follows' : 'connecting';
     case 'primary':

@@ -18,10 +18,12 @@
   import Waiting from '../parts/Waiting.svelte';
   import { t } from '../text/text.svelte';
   import Move from './Move.svelte';
+  import Rebuild from './Rebuild.svelte';
 
   let { unit, dc }: { unit: string; dc: string } = $props();
 
   let moving = $state(false);
+  let rebuilding = $state(false);
   const view = $derived(live.status?.units[unit]);
   const replica = $derived(view?.replicas[dc]);
   const address = $derived(view && addressOf(view, live.datacenters[dc]?.spec.network));
@@ -32,6 +34,7 @@
 {#if live.status && view && replica}
   {@const { home } = view.unit.status}
   {@const behind = dc === home ? undefined : view.exposure.behind[dc]}
+  {@const health = replica.known ? replica.report?.health : undefined}
   {@const version = live.status.agents[dc]?.versions?.['postgresql']}
   <div class="head">
     <div>
@@ -41,9 +44,12 @@
       {#if replica.report?.note}<p class="muted" lang="en">{replica.report.note}</p>{/if}
     </div>
     {#if dc !== home}
-      <Action action="operations.create" hindrance={atWork ? t().move.atWork : undefined} onclick={() => (moving = true)}>
-        {t().databases.moveHere}
-      </Action>
+      <div class="orders">
+        <Action action="operations.create" hindrance={atWork ? t().move.atWork : undefined} onclick={() => (moving = true)}>
+          {t().databases.moveHere}
+        </Action>
+        <Action action="units.rebuild" onclick={() => (rebuilding = true)}>{t().rebuild.open}</Action>
+      </div>
     {/if}
   </div>
 
@@ -67,7 +73,17 @@
     {#if replica.report?.replayed}
       <div><dt>{t().databases.replayed}</dt><dd><code>{replica.report.replayed}</code></dd></div>
     {/if}
+    {#if health?.replay}
+      {@const { mode, lag_bytes, lag_ms } = health.replay}
+      <div><dt>{t().replay.lag}</dt><dd>{bytes(lag_bytes)}, {t().duration(lag_ms)} ({t().replay[mode]})</dd></div>
+    {/if}
   </dl>
+  {#if health?.damage}<p><strong>{t().rebuild.cause}</strong> <span lang="en">{health.damage}</span></p>{/if}
+  {#if health?.remedy}<p><strong>{t().rebuild.remedy}</strong> <span lang="en">{health.remedy}</span></p>{/if}
+  {#if health?.quarantine}
+    {@const { path, cause } = health.quarantine}
+    <p><strong>{t().rebuild.quarantine}</strong> <code>{path}</code> <span class="muted" lang="en">{cause}</span></p>
+  {/if}
 
   <Panels panels={panelsOf.database(unit, dc)} />
   <Inside {unit} {dc} />
@@ -78,6 +94,7 @@
     <Section title={t().units.history}><Happenings items={happenings(operations, [])} /></Section>
   {/if}
   <LatestLogs query="process=postgres" {unit} {dc} />
+  {#if rebuilding}<Rebuild {view} {dc} onclose={() => (rebuilding = false)} />{/if}
   {#if moving}<Move {view} wanted={dc} onclose={() => (moving = false)} />{/if}
 {:else if live.status}
   <h1>{t().databases.of(unit, dc)}</h1>

@@ -360,6 +360,8 @@ export const en = {
     init: 'is being made',
     clone: 'is being copied',
     rewind: 'is being rewound',
+    rebuild: 'is being rebuilt',
+    damaged: 'is damaged',
     stopped: 'stopped',
     starting: 'starting',
     detached: 'detached',

@@ -32,6 +32,27 @@ export const rescue = {
     refuses: 'The platform refuses what is not needed, and says why.',
     allowed: (unit: string) => `${unit} may fail over again.`,
   },
+  rebuild: {
+    open: 'Rebuild…',
+    title: (unit: string, dc: string) => `Rebuild the standby of ${unit} in ${dc}`,
+    steps: (home: string) => [
+      'The standby stops. Files set aside by its previous rebuild are deleted.',
+      `The primary in ${home} is copied while it continues to serve.`,
+      'The old files are set aside, and the standby restarts from the copy.',
+    ],
+    confirm: 'Rebuild',
+    progress: {
+      copying: 'Step 1 of 2: copying the primary',
+      catchingUp: 'Step 2 of 2: catching up',
+      succeeded: 'The standby was rebuilt.',
+      failed: 'The copy failed. The standby keeps its files.',
+      cancelled: 'A move or failover cancelled the rebuild.',
+    },
+    cause: 'Cause',
+    remedy: 'Remedy',
+    quarantine: 'Files set aside',
+  },
+  replay: { lag: 'Replay lag', running: 'running', paused: 'paused', delayed: 'delayed' },
   examination: {
     ask: 'Try a takeover…',
     title: (unit: string) => `Could another data center take ${unit} over?`,

@@ -34,6 +34,23 @@ export const rescue: Rescue = {
     refuses: '平台会拒绝不必要的措施，并说明原因。',
     allowed: (unit) => `${unit} 可以再次故障切换。`,
   },
+  rebuild: {
+    open: '重建…',
+    title: (unit, dc) => `重建 ${unit} 在 ${dc} 的备库`,
+    steps: (home) => ['停止备库，并删除上次重建时隔离的文件。', `复制 ${home} 的主库，主库继续提供服务。`, '隔离旧文件，备库使用新副本重新启动。'],
+    confirm: '重建',
+    progress: {
+      copying: '第 1 步（共 2 步）：正在复制主库',
+      catchingUp: '第 2 步（共 2 步）：正在追赶主库',
+      succeeded: '备库已重建。',
+      failed: '复制失败，备库保留原有文件。',
+      cancelled: '重建因迁移或故障切换而取消。',
+    },
+    cause: '原因',
+    remedy: '处理方法',
+    quarantine: '已隔离的文件',
+  },
+  replay: { lag: '回放延迟', running: '回放中', paused: '已暂停', delayed: '延时回放' },
   examination: {
     ask: '接管验证…',
     title: (unit) => `其他数据中心能否接管 ${unit}？`,

@@ -336,6 +336,8 @@ export const zh: Dictionary = {
     init: '正在创建',
     clone: '正在复制',
     rewind: '正在回退',
+    rebuild: '正在重建',
+    damaged: '已损坏',
     stopped: '已停止',
     starting: '正在启动',
     detached: '已脱离',

@@ -69,6 +69,8 @@ actions! {
     OperationsRefuse = "operations.refuse", Change;
     /// Let a unit fail over again.
     UnitsAllowFailover = "units.allow-failover", Change;
+    /// Replace a standby by a copy of the primary.
+    UnitsRebuild = "units.rebuild", Change;
     /// How the books of a unit stand, and nothing of any customer.
     BooksRead = "books.read", Refusal;
     /// Lead customers away from a site, or back.

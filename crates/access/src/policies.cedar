@@ -154,6 +154,7 @@ permit (
     action in [
         Action::"operations.create",
         Action::"units.allow-failover",
+        Action::"units.rebuild",
         Action::"sites.drain",
         Action::"alerts.silence",
         Action::"readiness.examine",

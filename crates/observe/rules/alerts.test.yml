@@ -204,6 +204,29 @@ tests:
               summary: b is 45s behind for u
               runbook_url: docs/runbooks/replica-behind.md
 
+  - name: one replica is damaged and another does not replay
+    interval: 10s
+    input_series:
+      - { series: 'dujiang_agent_replica_damaged{unit="u",dc="b"}', values: "1x3 0x57" }
+      - { series: 'dujiang_agent_replica_damaged{unit="u",dc="c"}', values: "0x60" }
+      - { series: 'dujiang_agent_replay_lag_seconds{unit="u",dc="b"}', values: "1x60" }
+      - { series: 'dujiang_agent_replay_lag_seconds{unit="u",dc="c"}', values: "0+10x60" }
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: ReplicaDamaged
+        exp_alerts:
+          - exp_labels: { severity: warning, unit: u, dc: b }
+            exp_annotations:
+              summary: Damaged files were found in the replica of u in b
+              runbook_url: docs/runbooks/replica-damaged.md
+      - eval_time: 5m
+        alertname: ReplayLagHigh
+        exp_alerts:
+          - exp_labels: { severity: warning, unit: u, dc: c }
+            exp_annotations:
+              summary: WAL replay of u in c is paused, delayed or lagging
+              runbook_url: docs/runbooks/replay-lag-high.md
+
   - name: the witness is gone; what else is silent has alerts of its own
     interval: 10s
     input_series:

@@ -116,6 +116,20 @@ groups:
         annotations:
           summary: "{{ $labels.replica }} is {{ $value | humanizeDuration }} behind for {{ $labels.unit }}"
           runbook_url: docs/runbooks/replica-behind.md
+      - alert: ReplayLagHigh
+        expr: max by (unit, dc) (dujiang_agent_replay_lag_seconds > 30 or dujiang_agent_replay_held == 1)
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "WAL replay of {{ $labels.unit }} in {{ $labels.dc }} is paused, delayed or lagging"
+          runbook_url: docs/runbooks/replay-lag-high.md
+      - alert: ReplicaDamaged
+        expr: max by (unit, dc) (max_over_time(dujiang_agent_replica_damaged[15m])) == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Damaged files were found in the replica of {{ $labels.unit }} in {{ $labels.dc }}"
+          runbook_url: docs/runbooks/replica-damaged.md
 
   - name: control
     rules:

@@ -1,6 +1,7 @@
 //! What an agent observes of its replica and how it carries an action out: in steps that take time, with the
 //! state file written first, and interruptible between any two of them.
 
+use dujiang_types::health::ReplicaHealth;
 use dujiang_types::report::StandbyReport;
 use dujiang_types::unit::{SyncSet, Unit};
 use dujiang_types::{DcId, Epoch, Lsn, Position};
@@ -48,6 +49,7 @@ impl World {
             process: self.observe_process(at),
             diverged: matches!(replica.mismatch, Some(Mismatch::Diverged | Mismatch::Ahead)),
             starved: replica.mismatch == Some(Mismatch::Removed),
+            health: ReplicaHealth::default(),
             busy: if promoting { Some(PROMOTE) } else { replica.busy },
         }
     }
@@ -279,7 +281,7 @@ impl World {
         }
         match action {
             Action::Init => self.work(at, "init", at.dc),
-            Action::Clone { from } => {
+            Action::Clone { from } | Action::Rebuild { from, .. } => {
                 self.kill_database(at, "to be cloned");
                 self.work(at, "clone", dc_index(from).unwrap_or(at.dc));
             }
@@ -310,7 +312,7 @@ impl World {
                 self.db_mut(at).open = false;
                 self.stop_in_order(at);
             }
-            Action::Promote { .. } | Action::StopNow => {}
+            Action::Promote { .. } | Action::StopNow | Action::ResumeReplay => {}
         }
         if matches!(action, Action::SetSync { .. }) {
             // Confirming takes many looks; the regular ones will do.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_types::api::{AgentReply, AgentReport, Lease};
+use dujiang_types::health::ReplicaHealth;
 use dujiang_types::operation::{Operation, OperationSpec, OperationState, OperationStatus, Step, Work};
 use dujiang_types::report::{DataState, GatewayReport, ReplicaReport, ReplicaState};
 use dujiang_types::unit::{
@@ -99,6 +100,8 @@ fn record(rng: &mut ChaCha8Rng, unit: usize, options: &Options) -> Unit {
             home,
             phase: Phase::Forming,
             claims: vec![claim],
+            unproven_epoch: None,
+            rebuild: None,
             operation: None,
             forced: None,
             last_failover: None,
@@ -411,6 +414,7 @@ fn with_guesses(
                 revision: unit.revision,
                 epoch_seen: Epoch(0),
                 data: DataState::Absent,
+                health: ReplicaHealth::default(),
                 state: ReplicaState::Stopped { sealed: None },
                 position: None,
                 replayed: None,

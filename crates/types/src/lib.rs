@@ -8,6 +8,7 @@ pub mod dns;
 pub mod drill;
 pub mod error;
 pub mod exposure;
+pub mod health;
 pub mod ids;
 pub mod loss;
 pub mod money;

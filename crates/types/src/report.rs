@@ -7,6 +7,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::health::ReplicaHealth;
 use crate::unit::SyncSet;
 use crate::{DcId, Epoch, Lsn, Position, Revision, UnitId};
 
@@ -20,6 +21,9 @@ pub struct ReplicaReport {
     pub epoch_seen: Epoch,
     /// What the data directory holds.
     pub data: DataState,
+    /// Damage, WAL replay and rebuilds.
+    #[serde(default)]
+    pub health: ReplicaHealth,
     /// What the database process does.
     pub state: ReplicaState,
     /// How far the replica's log reaches: received and flushed. `None` while it cannot be told.
@@ -51,7 +55,7 @@ pub enum DataState {
 pub enum ReplicaState {
     /// Being created, cloned or rewound.
     Preparing {
-        /// `init`, `clone` or `rewind`.
+        /// `init`, `clone`, `rewind` or `rebuild`.
         work: String,
     },
     /// No process runs, for certain.

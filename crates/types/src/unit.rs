@@ -10,6 +10,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::health::RebuildRequest;
 use crate::{AppId, Condition, DcId, Epoch, OperationId, Resource, Slot, SlotRange};
 
 /// A unit's record.
@@ -173,6 +174,12 @@ pub struct UnitStatus {
     pub phase: Phase,
     /// Claims about acknowledged commits, oldest first; the last one is what the primary shall enforce.
     pub claims: Vec<Claim>,
+    /// The last epoch whose primary was promoted without proof. Older data may hold commits that the primary lacks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unproven_epoch: Option<Epoch>,
+    /// The last request to rebuild a standby.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rebuild: Option<RebuildRequest>,
     /// The operation at work on the unit.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub operation: Option<OperationId>,

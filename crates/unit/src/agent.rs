@@ -5,11 +5,14 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dujiang_types::health::{ReplayMode, ReplicaHealth};
 use dujiang_types::report::{DataState, ReplicaReport, ReplicaState, StandbyReport};
 use dujiang_types::unit::{Phase, SyncSet, Unit};
 use dujiang_types::{DcId, Epoch, Lsn, Position, Revision};
+use jiff::Timestamp;
 
 use crate::lease::{Held, Promises};
+use crate::rebuild;
 
 /// What the agent knows of its replica.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -27,7 +30,9 @@ pub struct Local {
     pub diverged: bool,
     /// The upstream no longer has the log this replica needs.
     pub starved: bool,
-    /// Action under way in the background (`init`, `clone`, `rewind`, or [`PROMOTE`]), if any.
+    /// Damage, WAL replay and past rebuilds.
+    pub health: ReplicaHealth,
+    /// Action under way in the background (`init`, `clone`, `rewind`, `rebuild`, or [`PROMOTE`]), if any.
     pub busy: Option<&'static str>,
 }
 
@@ -105,6 +110,15 @@ pub enum Action {
         /// Whom to become like.
         from: DcId,
     },
+    /// Stop, copy the database of `from`, then set the old data directory aside and install the copy.
+    Rebuild {
+        /// The primary.
+        from: DcId,
+        /// Identifies the operator's request, if there is one.
+        request: Option<Timestamp>,
+    },
+    /// End a pause or a delay of WAL replay.
+    ResumeReplay,
     /// Start as a standby that receives from nobody, closed to clients.
     Start,
     /// Receive from `from`.
@@ -210,6 +224,9 @@ pub fn next(view: &AgentView) -> Step {
             _ => act(Action::StopNow, "the unit has no replica here any more"),
         };
     }
+    if let Some(step) = repair(view.dc, unit, local) {
+        return step;
+    }
     let at_home = status.home == *view.dc;
     match &status.phase {
         Phase::Forming | Phase::Promoting { .. } if at_home => become_primary(view, unit),
@@ -224,6 +241,32 @@ pub fn next(view: &AgentView) -> Step {
             follow(local, &status.home, matches!(status.phase, Phase::Serving | Phase::Holding { .. }))
         }
     }
+}
+
+/// Rebuilds the replica or resumes its replay, if either is due. A damaged replica that must be kept carries on as far as
+/// it can, so repairing its files is enough to bring it back.
+fn repair(dc: &DcId, unit: &Unit, local: &Local) -> Option<Step> {
+    let (health, home) = (&local.health, &unit.status.home);
+    if let Some(request) = rebuild::pending(unit, dc, health)
+        && rebuild::irreplaceable(unit, dc, health).is_none()
+    {
+        let action = Action::Rebuild { from: home.clone(), request: Some(request.requested_at) };
+        return Some(act(action, "an operator requested a rebuild"));
+    }
+    if let Some(cause) = &health.damage {
+        let why = format!("damaged: {cause}");
+        if rebuild::automatic_blocker(unit, dc, health).is_none() {
+            return Some(act(Action::Rebuild { from: home.clone(), request: None }, why));
+        }
+        // An init or a clone would delete these files.
+        if local.data == Data::Broken && matches!(local.process, Process::Stopped { .. }) {
+            return Some(wait(why));
+        }
+    }
+    let Process::Standby { upstream, streaming, .. } = &local.process else { return None };
+    let steady = unit.status.phase == Phase::Serving && *streaming && upstream.as_ref() == Some(home);
+    let held = health.replay.is_some_and(|replay| replay.mode != ReplayMode::Running);
+    (held && !steady).then(|| act(Action::ResumeReplay, "promotion and reconnection need WAL replay"))
 }
 
 /// The home of a forming or promoting unit: from whatever state to an open primary, once per epoch.
@@ -377,10 +420,13 @@ pub fn report(view: &AgentView, why: &str) -> ReplicaReport {
         Data::Absent | Data::Broken => DataState::Absent,
     };
     let (state, position, replayed) = state_of(local);
+    let damaged = view.current().filter(|_| local.health.damage.is_some());
+    let remedy = damaged.and_then(|unit| rebuild::automatic_blocker(unit, view.dc, &local.health));
     ReplicaReport {
         revision: acted_on.map_or(Revision(0), |unit| unit.revision),
         epoch_seen: local.epoch_seen,
         data,
+        health: ReplicaHealth { remedy, ..local.health.clone() },
         state,
         position,
         replayed,

@@ -214,6 +214,7 @@ pub fn missing(view: &View, progress: &Progress, to: &DcId, reason: String) -> M
 #[cfg(test)]
 mod tests {
     use super::*;
+    use dujiang_types::health::ReplicaHealth;
     use dujiang_types::report::{DataState, StandbyReport};
     use dujiang_types::{Position, Revision};
 
@@ -226,6 +227,7 @@ mod tests {
             revision: Revision(1),
             epoch_seen: Epoch(0),
             data: DataState::Present { primary_epoch: None },
+            health: ReplicaHealth::default(),
             state,
             position: Some(Position { timeline, flushed: Lsn(flushed) }),
             replayed: Some(Lsn(flushed)),

@@ -10,15 +10,18 @@
 //! * [`leadership`]: which of several control servers decides.
 //! * [`lease`]: who may acknowledge until when; promises that outlive the control plane.
 //! * [`readiness`]: whether a takeover would work now.
+//! * [`damage`], [`rebuild`]: whether a replica is damaged, and whether it may be replaced.
 //! * [`safety`]: the rules that are looked at before every move and failover.
 
 pub mod agent;
 pub mod controller;
+pub mod damage;
 pub mod election;
 pub mod exposure;
 pub mod leadership;
 pub mod lease;
 pub mod readiness;
+pub mod rebuild;
 pub mod safety;
 pub mod timing;
 

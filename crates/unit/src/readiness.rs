@@ -65,6 +65,9 @@ fn replica(view: &View, progress: &Progress, to: &DcId) -> Check {
         if behind_bytes > view.timing.join_lag_bytes_max {
             return Err(format!("it is {behind_bytes} bytes behind"));
         }
+        if let Some(why) = crate::controller::unfit_target(view, to) {
+            return Err(why);
+        }
         let lag_ms = progress.behind(to).map_or(0, |behind| behind.lag_ms);
         Ok(format!("it streams, {behind_bytes} bytes and {lag_ms} ms behind"))
     };

@@ -48,6 +48,7 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         }
         Action::OperationsCreate
         | Action::UnitsAllowFailover
+        | Action::UnitsRebuild
         | Action::SitesDrain
         | Action::AlertsSilence
         | Action::ReadinessExamine

@@ -33,6 +33,8 @@ pub(super) fn name(action: &Action) -> &'static str {
         Action::Init => "init",
         Action::Clone { .. } => "clone",
         Action::Rewind { .. } => "rewind",
+        Action::Rebuild { .. } => "rebuild",
+        Action::ResumeReplay => "resume replay",
         Action::Start => "start",
         Action::Follow { .. } => "follow",
         Action::Detach => "detach",
@@ -46,8 +48,15 @@ pub(super) fn name(action: &Action) -> &'static str {
 
 /// What the machine is told about an action under way, if it is to know.
 pub(super) fn busy(action: &Action) -> Option<&'static str> {
-    matches!(action, Action::Init | Action::Clone { .. } | Action::Rewind { .. } | Action::Promote { .. })
-        .then(|| name(action))
+    matches!(
+        action,
+        Action::Init
+            | Action::Rebuild { .. }
+            | Action::Clone { .. }
+            | Action::Rewind { .. }
+            | Action::Promote { .. }
+    )
+    .then(|| name(action))
 }
 
 /// True if the action may be broken off when the record changes. A rewind half done is a clone to do, a promotion
@@ -55,6 +64,8 @@ pub(super) fn busy(action: &Action) -> Option<&'static str> {
 pub(super) fn may_cancel(action: &Action) -> bool {
     match action {
         Action::Clone { .. }
+        | Action::Rebuild { .. }
+        | Action::ResumeReplay
         | Action::Start
         | Action::Follow { .. }
         | Action::Detach
@@ -83,6 +94,8 @@ pub(super) async fn carry_out(
         Action::Init => replica.init().await?,
         Action::Clone { .. } => replica.copy_from(&whom()?).await?,
         Action::Rewind { .. } => replica.rewind(&whom()?).await?,
+        Action::Rebuild { request, .. } => replica.rebuild(&whom()?, request).await?,
+        Action::ResumeReplay => replica.resume_replay().await?,
         Action::Start => replica.start().await?,
         Action::Follow { .. } => {
             until_position(&replica).await?;
@@ -107,7 +120,7 @@ pub(super) async fn carry_out(
 async fn until_position(replica: &Replica) -> Result<(), PostgresError> {
     let deadline = Instant::now() + POSITION_TIMEOUT;
     while Instant::now() < deadline {
-        match replica.observe().await? {
+        match replica.inspect().await? {
             Process::Standby { position: None, .. } => sleep(POSITION_POLL).await,
             _ => return Ok(()),
         }

@@ -4,6 +4,7 @@ use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError, Weak};
 
 use dujiang_types::api::{PromiseReply, PromiseRequest};
 use dujiang_types::exposure::Meter;
+use dujiang_types::health::ReplicaHealth;
 use dujiang_types::report::{DataState, ReplicaReport, ReplicaState};
 use dujiang_types::{DcId, Epoch, Revision, UnitId};
 use dujiang_unit::Timing;
@@ -163,6 +164,7 @@ fn unknown(why: &str) -> ReplicaReport {
         revision: Revision(0),
         epoch_seen: Epoch(0),
         data: DataState::Absent,
+        health: ReplicaHealth::default(),
         state: ReplicaState::Starting,
         position: None,
         replayed: None,

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use dujiang_types::UnitId;
+use dujiang_types::health::{ReplayMode, ReplicaHealth};
 use dujiang_types::report::ReplicaState;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
@@ -26,6 +27,21 @@ struct ByStandby {
     standby: String,
 }
 
+/// Name, help text and value of a gauge. A value that is unknown is not exported.
+type HealthGauge = (&'static str, &'static str, fn(&ReplicaHealth) -> Option<u64>);
+
+const HEALTH: [HealthGauge; 5] = [
+    ("replica_damaged", "1 if a file of the replica is damaged", |h| Some(h.damage.is_some().into())),
+    ("replica_recent_rebuilds", "Rebuilds completed in the last hour", |h| h.recent_rebuilds.try_into().ok()),
+    ("replay_held", "1 if WAL replay is paused or delayed", |h| {
+        Some((h.replay?.mode != ReplayMode::Running).into())
+    }),
+    ("replay_lag_bytes", "WAL received but not replayed", |h| Some(h.replay?.lag_bytes)),
+    ("replay_lag_seconds", "Time for which received WAL has awaited replay", |h| {
+        Some(h.replay?.lag_ms / 1000)
+    }),
+];
+
 /// Counters and gauges, and where they are registered.
 #[derive(Debug)]
 pub(super) struct Metrics {
@@ -34,6 +50,7 @@ pub(super) struct Metrics {
     pub(super) reports_failed: Counter,
     primary: Family<ByUnit, Gauge>,
     open: Family<ByUnit, Gauge>,
+    health: [Family<ByUnit, Gauge>; HEALTH.len()],
     lag: Family<ByStandby, Gauge>,
     lease_lost: Family<ByUnit, Gauge>,
 }
@@ -48,16 +65,22 @@ impl Metrics {
         registry.register("primary", "1 if the replica here is the unit's primary", primary.clone());
         registry.register("open", "1 if the primary here admits clients", open.clone());
         registry.register("standby_lag_bytes", "How far a standby is behind the primary here", lag.clone());
+        let health = HEALTH.map(|(name, help, _)| {
+            let family = Family::default();
+            registry.register(name, help, family.clone());
+            family
+        });
         let lease_lost = Family::default();
         let said = "When a lease of the unit ran out here, in seconds since 1970; 0 if none has";
         registry.register_with_unit("lease_lost_timestamp", said, Unit::Seconds, lease_lost.clone());
-        Self { registry, reports_sent, reports_failed, primary, open, lag, lease_lost }
+        Self { registry, reports_sent, reports_failed, primary, open, health, lag, lease_lost }
     }
 
     /// Sets the gauges from the latest observations.
     pub(super) fn take(&self, handles: &BTreeMap<UnitId, Arc<Handle>>, known: &Known) {
         // A standby that is gone has no lag; the old value must not stay.
         self.lag.clear();
+        self.health.iter().for_each(Family::clear);
         for (unit, handle) in handles {
             let (report, _) = handle.report(known);
             let (is_primary, is_open, standbys) = match report.state {
@@ -71,6 +94,13 @@ impl Metrics {
             let lost = lost.and_then(|at| at.duration_since(SystemTime::UNIX_EPOCH).ok()).unwrap_or_default();
             let lost = i64::try_from(lost.as_secs()).unwrap_or(i64::MAX);
             self.lease_lost.get_or_create(&ByUnit { unit: unit.clone() }).set(lost);
+            for (family, (_, _, value)) in self.health.iter().zip(HEALTH) {
+                if let Some(value) = value(&report.health) {
+                    family
+                        .get_or_create(&ByUnit { unit: unit.clone() })
+                        .set(value.try_into().unwrap_or(i64::MAX));
+                }
+            }
             for (dc, standby) in standbys {
                 let labels = ByStandby { unit: unit.clone(), standby: dc.to_string() };
                 self.lag.get_or_create(&labels).set(i64::try_from(standby.lag_bytes).unwrap_or(i64::MAX));

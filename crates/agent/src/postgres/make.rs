@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::sync::Mutex;
 use std::time::Duration;
 
 use dujiang_types::loss::Losses;
@@ -16,20 +17,21 @@ use tokio::time::{Instant, sleep};
 
 use super::conf::{CLONING, REWINDING, conninfo, slot};
 use super::error::{PostgresError, file};
+use super::health::Monitor;
 use super::losses::UNDECLARED;
 use super::primary::CHECKPOINT_TIMEOUT;
-use super::programs::Run as Tool;
+use super::programs::{Programs, Run as Tool};
 use super::run::POLL;
 use super::standby::until_primary;
-use super::state::{State, Upstream};
-use super::{ROLE_AGENT, Replica, memory, wal};
+use super::state::{Durable, State, Upstream};
+use super::{ROLE_AGENT, Replica, lock, memory, wal};
 use crate::files;
 use crate::process::Priority;
 
 /// Initialising takes a second or two on a fast disk.
 const INIT_TIMEOUT: Duration = Duration::from_secs(120);
 /// Copying takes as long as there is data: a day bounds a copy that hangs without ending one that works.
-const CLONE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+pub(super) const CLONE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
 /// Rewinding copies what changed since the fork; a clone is the way out when it takes longer than this.
 const REWIND_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How long a stop in order before a rewind may take.
@@ -134,7 +136,8 @@ impl Replica {
             &config,
             "--no-ensure-shutdown",
         ];
-        self.change(|state| (state.broken, state.primary_epoch) = (true, None)).await?;
+        lock(&self.monitor).detector.rewind();
+        self.change(State::invalidate_data).await?;
         self.keep_slot(&source).await?;
         self.tool("pg_rewind", &args, String::new(), REWIND_TIMEOUT).await?;
         self.catch_up(from).await?;
@@ -276,17 +279,8 @@ impl Replica {
 
     /// Puts what was made in its place.
     pub(super) async fn finish_data(&self, made: PathBuf) -> Result<(), PostgresError> {
-        let (data, dir, programs) =
-            (self.pgdata(), self.settings.dir.clone(), self.settings.programs.clone());
-        self.on_disk(move |durable| {
-            durable.change(|state| (state.broken, state.primary_epoch) = (true, None))?;
-            memory::release(&programs, &data);
-            files::remove_dir(&data).map_err(file("remove", &data))?;
-            fs::rename(&made, &data).map_err(file("rename to", &data))?;
-            files::sync_dir(&dir).map_err(file("sync", &dir))?;
-            durable.change(|state| state.broken = false)
-        })
-        .await
+        let (data, monitor, programs) = (self.pgdata(), self.monitor.clone(), self.settings.programs.clone());
+        self.on_disk(move |durable| install(durable, &monitor, &programs, &made, &data)).await
     }
 
     pub(super) async fn tool(
@@ -307,4 +301,22 @@ impl Replica {
             .run(Tool { program, args, env: BTreeMap::new(), input, limit, mark: &mark, priority })
             .await
     }
+}
+
+/// Replaces the data directory `data` by `made`, and forgets everything that described the old one. Blocks on the disk.
+pub(super) fn install(
+    durable: &Durable,
+    monitor: &Mutex<Monitor>,
+    programs: &Programs,
+    made: &Path,
+    data: &Path,
+) -> Result<(), PostgresError> {
+    durable.change(State::invalidate_data)?;
+    *lock(monitor) = Monitor::default();
+    memory::release(programs, data);
+    files::remove_dir(data).map_err(file("remove", data))?;
+    fs::rename(made, data).map_err(file("rename to", data))?;
+    let dir = files::parent(data);
+    files::sync_dir(dir).map_err(file("sync", dir))?;
+    durable.change(|state| state.broken = false)
 }

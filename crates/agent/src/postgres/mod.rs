@@ -6,11 +6,13 @@
 //! * `make`: initialise, clone, rewind; * `run`: start under a guard, stop; * `standby`: follow, detach;
 //! * `primary`: promote, sync set, admission, seal; * `observe`: what is; * `identity`: who it shows to be;
 //! * `trial`: whether a copy of it could be promoted now; * `short`: log that hides other log;
+//! * `health`: damage and WAL replay; * `rebuild`: replacing damaged files;
 //! * `memory`: what a killed one leaves behind.
 
 mod conf;
 mod error;
 mod figures;
+mod health;
 mod identity;
 mod losses;
 mod make;
@@ -19,6 +21,7 @@ mod meter;
 mod observe;
 mod primary;
 mod programs;
+mod rebuild;
 mod run;
 mod short;
 mod sql;
@@ -43,7 +46,7 @@ pub use error::PostgresError;
 pub use figures::figures;
 pub use programs::Programs;
 pub use standby::Fit;
-pub use state::{State, Upstream};
+pub use state::{RebuildHistory, State, Upstream};
 
 use crate::secret::Secret;
 use conf::Files;
@@ -146,6 +149,7 @@ pub struct Replica {
     /// The identity PostgreSQL has taken in.
     shown: Mutex<Option<Stamp>>,
     durable: Arc<Durable>,
+    monitor: Arc<Mutex<health::Monitor>>,
     /// Whose turn it is to work on the replica's folder.
     disk: Arc<tokio::sync::Mutex<()>>,
     run: Mutex<Option<Run>>,
@@ -175,6 +179,7 @@ impl Replica {
             tls: Tls::new(&settings.identity, &settings.dc).map_err(PostgresError::Identity)?,
             shown: Mutex::new(None),
             settings,
+            monitor: Arc::new(Mutex::new(health::Monitor::new(durable.get().flushed))),
             durable: Arc::new(durable),
             disk: Arc::default(),
             run: Mutex::new(None),

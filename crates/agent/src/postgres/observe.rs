@@ -11,6 +11,7 @@ use tokio_postgres::SimpleQueryRow;
 
 use super::conf::sync_names;
 use super::error::PostgresError;
+use super::health::REQUIRED_FILES;
 use super::programs::Run as Tool;
 use super::sql::{Session, field, flag};
 use super::{Replica, Sealed, lock, wal};
@@ -29,7 +30,10 @@ const OBSERVE: &str = "SELECT pg_is_in_recovery(), \
      (SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'startup'), \
      (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walreceiver'), \
      (SELECT status = 'streaming' FROM pg_stat_wal_receiver), \
-     current_setting('synchronous_standby_names'), (SELECT epoch FROM dujiang.fence)";
+     current_setting('synchronous_standby_names'), (SELECT epoch FROM dujiang.fence), \
+     (SELECT sum(checksum_failures) FROM pg_stat_database) AS checksum_failures, \
+     CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END AS replay_paused, \
+     current_setting('recovery_min_apply_delay') AS replay_delay";
 
 /// A standby whose reported flush is beyond what was sent to it has log of its own: it has diverged and follows
 /// an old timeline, so nothing it says counts.
@@ -46,7 +50,7 @@ impl Replica {
         let data = self.pgdata();
         if self.state().broken {
             Data::Broken
-        } else if data.join("global/pg_control").is_file() && data.join("PG_VERSION").is_file() {
+        } else if REQUIRED_FILES.iter().all(|name| data.join(name).is_file()) {
             Data::Present
         } else if data.exists() {
             Data::Broken
@@ -65,6 +69,7 @@ impl Replica {
             Ok(Ok(process)) => Ok(process),
             Ok(Err(error)) => {
                 tracing::debug!(unit = %self.settings.unit, error = %error.chain(), "does not answer");
+                self.record_failure(&error);
                 self.forget_sessions().await;
                 // It may have ended just now.
                 let stopped = self.is_stopped().await?;
@@ -80,6 +85,7 @@ impl Replica {
     async fn look(&self) -> Result<Process, PostgresError> {
         let session = self.session().await?;
         let row = session.row("observe the database", OBSERVE).await?;
+        lock(&self.monitor).record_row(&row);
         if flag(&row, 0) { self.standby(&row) } else { self.primary(&session, &row).await }
     }
 

@@ -46,7 +46,7 @@ impl Replica {
         self.settings.run.join(format!("guard-{}{what}", self.settings.unit))
     }
 
-    fn log_file(&self) -> PathBuf {
+    pub(super) fn log_file(&self) -> PathBuf {
         self.settings.log.join(format!("postgres-{}.log", self.settings.unit))
     }
 
@@ -167,6 +167,10 @@ impl Replica {
     ///
     /// Returns when it answers, or after a while of recovery; an error says why it has ended.
     pub async fn start(&self) -> Result<(), PostgresError> {
+        self.start_detached().await.inspect_err(|error| self.record_failure(error))
+    }
+
+    async fn start_detached(&self) -> Result<(), PostgresError> {
         if !self.is_stopped().await? {
             return Ok(());
         }
@@ -186,6 +190,7 @@ impl Replica {
         self.remove_short().await?;
         let log = self.log_file();
         let log_from = std::fs::metadata(&log).map_or(0, |meta| meta.size());
+        lock(&self.monitor).log_from = Some(log_from);
         let run = self.launch()?;
         *lock(&self.run) = Some(run.clone());
         *lock(&self.sealed) = Sealed::Unread;

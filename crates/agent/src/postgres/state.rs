@@ -1,11 +1,14 @@
 //! The replica's state file: everything about it that must outlive the agent.
 
+use std::io::ErrorKind;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 
+use dujiang_types::health::{Quarantine, RebuildOutcome};
 use dujiang_types::unit::SyncSet;
-use dujiang_types::{DcId, Epoch};
+use dujiang_types::{DcId, Epoch, Position};
+use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
 use super::error::{PostgresError, file};
@@ -33,6 +36,29 @@ pub struct State {
     pub set: Option<SyncSet>,
     /// True if clients are admitted.
     pub open: bool,
+    /// A lower bound of the WAL that this data has flushed.
+    #[serde(default)]
+    pub flushed: Position,
+    /// Why the previous state file could not be used. Set together with `broken`: without its epochs the data proves nothing.
+    pub lost: Option<String>,
+    /// Past rebuilds.
+    #[serde(default)]
+    pub rebuilds: RebuildHistory,
+}
+
+/// Past rebuilds of a replica.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RebuildHistory {
+    pub(super) completed: Vec<Timestamp>,
+    pub(super) quarantine: Option<Quarantine>,
+    pub(super) last_request: Option<RebuildOutcome>,
+}
+
+impl RebuildHistory {
+    /// Completion times within the last hour. Uses the wall clock, because the limit must hold across reboots.
+    pub(super) fn recent(&self) -> impl Iterator<Item = Timestamp> {
+        self.completed.iter().copied().filter(|at| Timestamp::now().duration_since(*at).as_hours() == 0)
+    }
 }
 
 /// The database another one receives from.
@@ -55,6 +81,11 @@ impl State {
         Ok(files::read_json(path).map_err(file("read", path))?.unwrap_or_default())
     }
 
+    /// Marks the data as being replaced, and clears what described it.
+    pub(super) fn invalidate_data(&mut self) {
+        (self.broken, self.primary_epoch, self.flushed, self.lost) = (true, None, Position::default(), None);
+    }
+
     /// Writes the file durably.
     fn write(&self, path: &Path) -> Result<(), PostgresError> {
         files::write_json(path, self).map_err(file("write", path))
@@ -69,10 +100,22 @@ pub(super) struct Durable {
 }
 
 impl Durable {
-    /// Reads the file.
+    /// Reads the file. If it is invalid, or missing beside a data directory, the state is marked as lost; an invalid file is
+    /// kept as `replica.json.damaged`.
     pub(super) fn read(path: PathBuf) -> Result<Self, PostgresError> {
-        let state = Mutex::new(State::read(&path)?);
-        Ok(Self { path, state })
+        let lost = |cause| State { broken: true, lost: Some(cause), ..State::default() };
+        let state = match files::read_json(&path) {
+            Ok(Some(state)) => state,
+            Ok(None) if path.with_file_name("pgdata").exists() => lost(format!("{FILE} is missing")),
+            Ok(None) => State::default(),
+            Err(error) if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => {
+                std::fs::copy(&path, path.with_extension("json.damaged"))
+                    .map_err(file("set aside", &path))?;
+                lost(format!("{FILE} is invalid: {error}"))
+            }
+            Err(error) => return Err(file("read", &path)(error)),
+        };
+        Ok(Self { path, state: Mutex::new(state) })
     }
 
     /// What is on disk.

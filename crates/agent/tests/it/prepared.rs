@@ -42,6 +42,8 @@ pub(crate) async fn node_with(settings: Settings) -> Node {
     let data = settings.dir.join("pgdata");
     fs::create_dir_all(&settings.dir).unwrap();
     copy(&template().await, &data);
+    files::write_json(&settings.dir.join("replica.json"), &dujiang_agent::postgres::State::default())
+        .unwrap();
     Node::with(settings).await
 }
 

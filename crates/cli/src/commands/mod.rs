@@ -11,6 +11,7 @@ pub mod audit;
 pub mod books;
 pub mod completion;
 pub mod control;
+pub mod db;
 pub mod delete;
 pub mod down;
 pub mod drill;

@@ -9,6 +9,7 @@ use dujiang_agent::{files, proc};
 use dujiang_control::Status;
 use dujiang_control::status::{ReplicaView, UnitView};
 use dujiang_types::DcId;
+use dujiang_types::health::ReplayMode;
 use dujiang_types::report::ReplicaState;
 
 use crate::client::Client;
@@ -124,6 +125,7 @@ pub fn render(status: &Status, paint: Paint) -> String {
     if let Some(alarm) = status.store.as_ref().and_then(|store| store.alarm.as_ref()) {
         let _ = writeln!(out, "{} {alarm}", paint.red("store alarm"));
     }
+    out.push_str(&replica_health(status, paint));
     for operation in &status.operations {
         let last = operation.status.steps.last();
         let last = last.map_or_else(String::new, |step| format!(": {} ({})", step.name, step.reason));
@@ -131,6 +133,30 @@ pub fn render(status: &Status, paint: Paint) -> String {
     }
     for (key, why) in &status.unreadable {
         let _ = writeln!(out, "{} {key}: {why}", paint.red("unreadable"));
+    }
+    out
+}
+
+/// A line for each replica that is damaged, was rebuilt in the last hour, or does not replay promptly.
+fn replica_health(status: &Status, paint: Paint) -> String {
+    let mut out = String::new();
+    for (unit, view) in &status.units {
+        for (dc, replica) in view.replicas.iter().filter(|(_, replica)| replica.known) {
+            let Some(health) = replica.report.as_ref().map(|report| &report.health) else { continue };
+            if let Some(cause) = &health.damage {
+                let remedy = health.remedy.as_deref().unwrap_or("it is being rebuilt automatically");
+                let _ = writeln!(out, "{} {unit} in {dc}: {cause}\n  {remedy}", paint.red("damaged"));
+            } else if let Some(old) = health.quarantine.as_ref().filter(|_| health.recent_rebuilds > 0) {
+                let (label, cause, path) = (paint.yellow("rebuilt"), &old.cause, &old.path);
+                let _ = writeln!(out, "{label} {unit} in {dc}: {cause}\n  the old files are in {path}");
+            }
+            if let Some(replay) = health.replay.filter(|r| r.mode != ReplayMode::Running || r.lag_ms >= 1000)
+            {
+                let label = paint.yellow(format_args!("replay {}", replay.mode));
+                let (bytes, seconds) = (exposure::bytes(replay.lag_bytes), replay.lag_ms / 1000);
+                let _ = writeln!(out, "{label} {unit} in {dc}: replay lag {bytes}, {seconds} s");
+            }
+        }
     }
     out
 }

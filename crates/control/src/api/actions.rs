@@ -30,6 +30,7 @@ pub(crate) const CALLS: &[(&str, &str, Action)] = &[
     ("POST", "/v1/operations/{name}/steps", Action::EvidenceCreate),
     ("POST", "/v1/operations/{name}/stop", Action::OperationsCreate),
     ("POST", "/v1/units/{name}/allow-failover", Action::UnitsAllowFailover),
+    ("POST", "/v1/units/{name}/rebuild", Action::UnitsRebuild),
     ("GET", "/v1/units/{name}/books/{report}", Action::BooksRead),
     ("POST", "/v1/sites/{name}/drain", Action::SitesDrain),
     ("POST", "/v1/sites/{name}/undrain", Action::SitesDrain),
@@ -77,7 +78,8 @@ pub(crate) const CALLS: &[(&str, &str, Action)] = &[
 pub(super) fn is_named_by_body(method: &Method, route: &str) -> bool {
     matches!(
         (method.as_str(), route),
-        ("POST", "/v1/operations" | "/v1/examinations" | "/v1/tokens") | ("PUT", "/v1/{kind}/{name}")
+        ("POST", "/v1/operations" | "/v1/examinations" | "/v1/units/{name}/rebuild" | "/v1/tokens")
+            | ("PUT", "/v1/{kind}/{name}")
     )
 }
 

@@ -20,6 +20,7 @@ mod platform;
 mod precondition;
 mod provider;
 mod readiness;
+mod rebuild;
 mod reports;
 mod resources;
 mod routing;
@@ -116,6 +117,7 @@ fn routes() -> OpenApiRouter<App> {
         .routes(routes!(drills::advance))
         .routes(routes!(drills::stop))
         .routes(routes!(steadiness::allow_failover))
+        .routes(routes!(rebuild::rebuild))
         .routes(routes!(sites::drain))
         .routes(routes!(sites::undrain))
         .routes(routes!(store::backup))

@@ -190,6 +190,8 @@ async fn who_operates_one_data_center_changes_no_other() {
         ("/v1/sites/b/drain", json!({}), 403),
         ("/v1/sites/a/undrain", json!({}), 200),
         ("/v1/units/unit-1/allow-failover", json!({}), 200),
+        ("/v1/units/unit-1/rebuild", json!({"dc": "a"}), 409),
+        ("/v1/units/unit-1/rebuild", json!({"dc": "b"}), 403),
         ("/v1/operations", move_to("b"), 403),
         ("/v1/examinations", json!({"unit": "unit-1", "dc": "a", "trial": false}), 201),
         ("/v1/examinations", json!({"unit": "unit-1", "dc": "b", "trial": false}), 403),

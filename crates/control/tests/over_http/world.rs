@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use dujiang_types::api::{AgentReply, AgentReport, GatewayReportRequest};
+use dujiang_types::health::ReplicaHealth;
 use dujiang_types::operation::Operation;
 use dujiang_types::report::{DataState, GatewayReport, ReplicaReport, ReplicaState, StandbyReport};
 use dujiang_types::unit::{Phase, Unit};
@@ -112,6 +113,7 @@ impl World {
             revision: unit.revision,
             epoch_seen: unit.status.epoch,
             data: DataState::Present { primary_epoch: self.primary_epoch.get(dc).copied() },
+            health: ReplicaHealth::default(),
             state,
             position: Some(Position { timeline: 1, flushed: Lsn(200) }),
             replayed: Some(Lsn(200)),

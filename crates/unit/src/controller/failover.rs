@@ -8,6 +8,7 @@ use dujiang_types::unit::{Claim, Phase, Unit, UnitStatus};
 use dujiang_types::{DcId, OperationId, Revision, UnitId};
 
 use super::change::{Decision, change, keep};
+use super::health::is_unusable;
 use super::promotion::{Proof, promote};
 use super::restored::UNKNOWN;
 use super::view::{Memory, View, surely_not_primary};
@@ -37,15 +38,18 @@ pub fn forcible(view: &View, to: &DcId) -> Result<String, Refusal> {
     if status.forced.is_some() {
         return refused(Rule::OneOperation, "a promotion without proof is ordered already".to_owned());
     }
-    if view.fresh(home).is_some() {
+    let lost_data = |report: &ReplicaReport| {
+        status.phase == Phase::Electing && (is_unusable(report) || view.has_lost_wal(report))
+    };
+    if view.fresh(home).is_some_and(|report| !lost_data(report)) {
         return refused(Rule::OneHome, format!("{home} is heard; its own data is complete"));
     }
     if view.promised_ms() > 0 {
         return refused(Rule::OneHome, format!("{home} is not heard, but other replicas vouch for it"));
     }
-    match view.fresh(to).map(|report| &report.data) {
-        Some(DataState::Present { .. }) => {}
-        Some(DataState::Absent) => return refused(Rule::TargetReady, format!("{to} has no data")),
+    match view.fresh(to).map(is_unusable) {
+        Some(false) => {}
+        Some(true) => return refused(Rule::TargetReady, format!("{to} has no data that can be promoted")),
         None => return refused(Rule::TargetReady, format!("{to} is not heard")),
     }
     match provable(view) {
@@ -106,7 +110,7 @@ fn complete_now(view: &View) -> Result<BTreeSet<DcId>, Unproven> {
     let fresh: BTreeMap<DcId, Detached> = view
         .others()
         .filter_map(|dc| {
-            let report = view.fresh(dc)?;
+            let report = view.fresh(dc).filter(|report| !is_unusable(report))?;
             // Data that led an epoch proves it alone: a former home must not be counted as a mere member.
             let DataState::Present { primary_epoch } = report.data else { return None };
             Some((dc.clone(), Detached { position: report.position.unwrap_or_default(), primary_epoch }))
@@ -201,7 +205,7 @@ pub(super) fn elect(view: &View, memory: &Memory) -> Decision {
         status.forced.as_ref().filter(|dc| detached.contains_key(*dc) && reachable.contains(*dc)).cloned();
     let unfit: Vec<Refusal> = reachable.iter().filter_map(|dc| may_take_over(view, dc).err()).collect();
     let fit = reachable.into_iter().filter(|dc| may_take_over(view, dc).is_ok()).collect();
-    let found = match (winner(&owed(view, &detached), &detached, &fit, home), unfit.first()) {
+    let found = match (healthiest_winner(view, &detached, &fit), unfit.first()) {
         (Ok(Some(found)), _) => found,
         (Ok(None) | Err(_), _) if ordered.is_some() => return promote_unproven(view, ordered, one_home),
         (Ok(None), Some(refusal)) => return keep(refusal.to_string()),
@@ -225,6 +229,18 @@ pub(super) fn elect(view: &View, memory: &Memory) -> Decision {
     let mut rules = vec![one_home, Rule::NothingLost.allows(reason.as_str())];
     rules.extend(seen);
     promote(view, &found, reason, Proof::Complete, rules)
+}
+
+/// The winner among `candidates`. A damaged replica wins only if no undamaged one is proven complete.
+fn healthiest_winner(
+    view: &View,
+    detached: &BTreeMap<DcId, Detached>,
+    candidates: &BTreeSet<DcId>,
+) -> Result<Option<DcId>, Unproven> {
+    let (claims, home) = (owed(view, detached), &view.unit.status.home);
+    let mut undamaged = candidates.clone();
+    undamaged.retain(|dc| view.fresh(dc).is_some_and(|report| report.health.damage.is_none()));
+    Ok(winner(&claims, detached, &undamaged, home)?.or(winner(&claims, detached, candidates, home)?))
 }
 
 /// What may be lost was told to both operators, and stands in their order's own step.

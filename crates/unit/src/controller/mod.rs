@@ -7,6 +7,7 @@
 mod alone;
 mod change;
 mod failover;
+mod health;
 mod moves;
 mod promotion;
 mod restored;
@@ -18,6 +19,8 @@ use dujiang_types::unit::Phase;
 pub use alone::{is_alone, run_alone};
 pub use change::{Change, Decision, Effect};
 pub use failover::{automatic, force, forcible, provable};
+pub use health::request_rebuild;
+pub(crate) use health::unfit_target;
 pub use moves::refusal;
 pub use restored::{UNKNOWN, born, distrust};
 pub use view::{Memory, Seen, View};

@@ -7,6 +7,7 @@ use dujiang_types::{DcId, OperationId, UnitId};
 
 use super::change::{Change, Decision, Effect, change, keep};
 use super::failover::fail_over;
+use super::health::unfit_target;
 use super::promotion::{Proof, promote};
 use super::view::{Memory, View};
 use crate::safety::{self, Refusal, Rule, refuse};
@@ -43,7 +44,7 @@ fn not_ready(view: &View, to: &DcId) -> Option<String> {
     if status.claims.len() > 1 {
         return Some("the sync set is being changed".to_owned());
     }
-    None
+    unfit_target(view, to)
 }
 
 /// Serving → holding, if a move is asked for and nothing speaks against it.

@@ -23,9 +23,12 @@ pub(super) enum Proof {
 
 /// → promoting, by what the safety rules said. The claims before stay until the new home has its own sync set confirmed.
 pub(super) fn promote(view: &View, to: &DcId, reason: String, proof: Proof, by: Vec<Verdict>) -> Decision {
-    let before = view.unit.status.clone();
+    let mut before = view.unit.status.clone();
     // An election has raised the epoch already; a move raises it here.
     let epoch = if before.phase == Phase::Electing { before.epoch } else { before.epoch.next() };
+    if proof == Proof::Waived {
+        before.unproven_epoch = Some(epoch);
+    }
     let from = before.home.clone();
     let planned = matches!(before.phase, Phase::Sealing { .. });
     let members = match view.unit.spec.durability {

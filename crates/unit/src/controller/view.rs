@@ -149,11 +149,25 @@ impl View<'_> {
                 DataState::Present { primary_epoch },
             ) = (&seen.report.state, seen.report.position, &seen.report.data)
                 && *under == epoch
+                && !self.has_lost_wal(&seen.report)
             {
                 detached.insert(dc.clone(), Detached { position, primary_epoch: *primary_epoch });
             }
         }
         detached
+    }
+
+    /// True if a former primary's own timeline ends before a record that another replica has replayed. A primary sends only
+    /// flushed WAL, so its files have lost some and prove nothing.
+    pub(super) fn has_lost_wal(&self, report: &ReplicaReport) -> bool {
+        let (DataState::Present { primary_epoch: Some(led) }, Some(end)) = (&report.data, report.position)
+        else {
+            return false;
+        };
+        let is_ahead = |other: &ReplicaReport| {
+            other.position.is_some_and(|at| at.timeline == end.timeline) && other.replayed > Some(end.flushed)
+        };
+        u64::from(end.timeline) == led.next().0 && self.reports.values().any(|seen| is_ahead(&seen.report))
     }
 
     /// Why the home can be known not to acknowledge, if it can: then another may be promoted.

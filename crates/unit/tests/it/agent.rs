@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use dujiang_types::api::PromiseRequest;
+use dujiang_types::health::ReplicaHealth;
 use dujiang_types::report::{DataState, ReplicaState};
 use dujiang_types::unit::{
     BUFFERS_MB_DEFAULT, Claim, Durability, Failover, Phase, SyncSet, Unit, UnitSpec, UnitStatus,
@@ -47,6 +48,8 @@ fn unit(epoch: u64, home: &str, phase: Phase) -> Unit {
             home: dc(home),
             phase,
             claims: vec![claim],
+            unproven_epoch: None,
+            rebuild: None,
             operation: None,
             forced: None,
             last_failover: None,
@@ -65,6 +68,7 @@ fn local(epoch_seen: u64, primary_epoch: Option<u64>, process: Process) -> Local
         process,
         diverged: false,
         starved: false,
+        health: ReplicaHealth::default(),
         busy: None,
     }
 }

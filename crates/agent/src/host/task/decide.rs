@@ -103,7 +103,11 @@ impl Task {
     /// Whom the action is about: `Some(None)` is nobody, `None` somebody unknown.
     #[expect(clippy::option_option, reason = "three cases, told apart right where they are made")]
     pub(super) fn upstream_of(&self, action: &Action) -> Option<Option<Upstream>> {
-        let (Action::Clone { from } | Action::Rewind { from } | Action::Follow { from }) = action else {
+        let (Action::Clone { from }
+        | Action::Rebuild { from, .. }
+        | Action::Rewind { from }
+        | Action::Follow { from }) = action
+        else {
             return Some(None);
         };
         self.upstream(from).map(Some)
@@ -174,7 +178,9 @@ impl Task {
                 match (running.action, outcome) {
                     (_, Outcome::Fit(fit)) => self.take_fit(fit),
                     (Action::SetSync { set }, Outcome::Done) => self.confirmed = Some(set),
-                    (Action::Clone { .. } | Action::Rewind { .. }, _) => self.take_fit(Fit::Fits),
+                    (Action::Clone { .. } | Action::Rebuild { .. } | Action::Rewind { .. }, _) => {
+                        self.take_fit(Fit::Fits);
+                    }
                     _ => {}
                 }
                 return;

@@ -7,7 +7,7 @@ use dujiang_unit::agent::{self, Process};
 use dujiang_unit::lease::Held;
 use tokio::time::Instant;
 
-use super::{Joined, ROTATE_EVERY, Task};
+use super::{Joined, ROTATE_EVERY, Task, save_flushed};
 use crate::clock::boottime_ms;
 use crate::host::act;
 use crate::postgres::Fit;
@@ -66,6 +66,11 @@ impl Task {
                     if streams { None } else { self.not_streaming_since.or(Some(now)) };
                 self.local.process = process;
                 self.local.data = self.replica.data();
+                let health = self.replica.health();
+                if let (None, Some(cause)) = (&self.local.health.damage, &health.damage) {
+                    tracing::error!(unit = %self.handle.unit, cause, "the replica is damaged");
+                }
+                self.local.health = health;
                 self.stale = false;
             }
             Ok(Err(error)) => {
@@ -160,7 +165,7 @@ impl Task {
         }
         if self.observing.is_none() && self.may_observe() && now >= self.look_at {
             let replica = self.replica.clone();
-            self.observing = Some(tokio::spawn(async move { replica.observe().await }));
+            self.observing = Some(tokio::spawn(async move { replica.inspect().await }));
         }
         if self.probing.is_none() && self.is_primary() && now >= self.probe_at {
             self.probe_at = now + self.renew();
@@ -183,6 +188,7 @@ impl Task {
         }
         if now >= self.rotate_at {
             self.rotate_at = now + ROTATE_EVERY;
+            tokio::spawn(save_flushed(self.replica.clone()));
             let replica = self.replica.clone();
             tokio::task::spawn_blocking(move || {
                 if let Err(error) = replica.rotate_log() {

@@ -164,6 +164,7 @@ impl Task {
             process: Process::Starting,
             diverged: false,
             starved: false,
+            health: replica.health(),
             busy: None,
         };
         Self {
@@ -298,6 +299,7 @@ impl Task {
         if let Err(error) = stopped {
             tracing::error!(unit = %self.handle.unit, why = error.chain(), "not stopped in order");
         }
+        save_flushed(self.replica.clone()).await;
         if let Ok(process) = self.replica.observe().await {
             self.local.process = process;
         }
@@ -308,9 +310,18 @@ impl Task {
     }
 }
 
+async fn save_flushed(replica: Arc<Replica>) {
+    if let Err(error) = replica.save_flushed().await {
+        tracing::warn!(unit = %replica.settings().unit, error = error.chain(), "cannot save the WAL position");
+    }
+}
+
 /// What of a report is news. While nothing moves, positions only grow; they go with the next regular report.
 fn essence(mut report: ReplicaReport, moving: bool) -> ReplicaReport {
     report.promised_ms = 0;
+    if let Some(replay) = &mut report.health.replay {
+        (replay.lag_bytes, replay.lag_ms) = (0, 0);
+    }
     if let ReplicaState::Primary { standbys, .. } = &mut report.state {
         for standby in standbys.values_mut() {
             (standby.flushed, standby.lag_bytes) = (dujiang_types::Lsn(0), 0);
@@ -356,6 +367,7 @@ async fn cancel<T>(task: &mut Option<JoinHandle<T>>) {
 mod tests {
     use std::collections::BTreeMap;
 
+    use dujiang_types::health::ReplicaHealth;
     use dujiang_types::report::{DataState, StandbyReport};
     use dujiang_types::{DcId, Epoch, Lsn, Position};
 
@@ -367,6 +379,7 @@ mod tests {
             revision: Revision(1),
             epoch_seen: Epoch(1),
             data: DataState::Present { primary_epoch: Some(Epoch(1)) },
+            health: ReplicaHealth::default(),
             state: ReplicaState::Primary {
                 epoch: Epoch(1),
                 open,

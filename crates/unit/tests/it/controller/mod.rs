@@ -2,6 +2,7 @@
 
 mod again;
 mod alone;
+mod health;
 mod readiness;
 mod restored;
 mod rules;
@@ -9,6 +10,7 @@ mod rules;
 use std::collections::BTreeMap;
 
 use dujiang_types::exposure::{Behind, Exposure, Host, Meter};
+use dujiang_types::health::ReplicaHealth;
 use dujiang_types::operation::{Operation, OperationSpec, OperationState, OperationStatus, Work};
 use dujiang_types::report::{DataState, GatewayReport, ReplicaReport, ReplicaState, StandbyReport};
 use dujiang_types::unit::{
@@ -55,6 +57,8 @@ fn unit(epoch: u64, home: &str, phase: Phase, claims: Vec<Claim>) -> Unit {
             home: dc(home),
             phase,
             claims,
+            unproven_epoch: None,
+            rebuild: None,
             operation: None,
             forced: None,
             last_failover: None,
@@ -74,6 +78,7 @@ fn report(state: ReplicaState, primary_epoch: Option<u64>, position: Option<Posi
         revision: Revision(10),
         epoch_seen: Epoch(0),
         data: DataState::Present { primary_epoch: primary_epoch.map(Epoch) },
+        health: ReplicaHealth::default(),
         state,
         position,
         replayed: position.map(|p| p.flushed),

@@ -1,0 +1,97 @@
+//! File damage, WAL replay and rebuilds of a replica.
+
+use std::fmt;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::{DcId, Epoch};
+
+/// The condition of a replica's files and WAL replay, as observed by its agent.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct ReplicaHealth {
+    /// Evidence that a file is damaged, usually PostgreSQL's error message.
+    pub damage: Option<String>,
+    /// Why a damaged replica is not rebuilt automatically, and what an operator can do.
+    pub remedy: Option<String>,
+    /// The last timeline on which the replica was seen to hold WAL; 0 if unknown.
+    pub timeline: u32,
+    /// WAL replay; `None` unless the replica is a standby that responds.
+    pub replay: Option<Replay>,
+    /// Rebuilds completed in the last hour.
+    pub recent_rebuilds: usize,
+    /// The files set aside by the last rebuild.
+    pub quarantine: Option<Quarantine>,
+    /// The outcome of the last rebuild that an operator requested.
+    pub last_request: Option<RebuildOutcome>,
+}
+
+/// WAL replay on a standby.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Replay {
+    /// Whether replay is held back deliberately.
+    pub mode: ReplayMode,
+    /// Bytes of WAL received but not replayed.
+    pub lag_bytes: u64,
+    /// Lower bound of the time for which received WAL has been waiting, in milliseconds.
+    pub lag_ms: u64,
+}
+
+/// Whether WAL replay is held back deliberately.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum ReplayMode {
+    /// Not held back.
+    #[default]
+    Running,
+    /// Paused by `pg_wal_replay_pause()`.
+    Paused,
+    /// Delayed by `recovery_min_apply_delay`.
+    Delayed,
+}
+
+impl fmt::Display for ReplayMode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// A data directory that a rebuild has set aside.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Quarantine {
+    /// Its path on the database host.
+    pub path: String,
+    /// Why the replica was rebuilt.
+    pub cause: String,
+}
+
+/// An operator's request to rebuild a standby.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RebuildRequest {
+    /// The standby's data center.
+    pub dc: DcId,
+    /// The epoch in which the safety check passed. The request is void in any other epoch.
+    pub epoch: Epoch,
+    /// When the request was accepted; also its identifier.
+    #[schema(value_type = String, format = DateTime)]
+    pub requested_at: Timestamp,
+}
+
+/// How a [`RebuildRequest`] ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RebuildOutcome {
+    /// Identifies the request.
+    #[schema(value_type = String, format = DateTime)]
+    pub requested_at: Timestamp,
+    /// Why the copy failed, in which case the replica keeps its files; `None` on success.
+    pub error: Option<String>,
+}
+
+impl ReplicaHealth {
+    /// The outcome of `request`, or `None` if the agent has not finished it.
+    pub fn outcome(&self, request: &RebuildRequest) -> Option<&RebuildOutcome> {
+        self.last_request.as_ref().filter(|outcome| outcome.requested_at == request.requested_at)
+    }
+}
