@@ -1,10 +1,12 @@
 """Our side: a platform of release binaries in a folder and networks of its own."""
 
+import functools
 import json
 import os
 import pathlib
 import re
 import shutil
+import ssl
 import subprocess
 import tempfile
 import time
@@ -113,7 +115,7 @@ class Dujiang:
         for path in sorted(self.data.glob("dc/*/units.json")):
             places = json.loads(path.read_text())
             if places["dc"] != apart_from:
-                host, port = places["gateway"].removeprefix("http://").rsplit(":", 1)
+                host, port = places["gateway"].removeprefix("https://").rsplit(":", 1)
                 found.append((host, int(port)))
         return found
 
@@ -129,12 +131,22 @@ class Dujiang:
         self._write("PUT", f"/v1/customers/{customer}", {"name": "Probe"})
         return self._write("POST", f"/v1/customers/{customer}/accounts", {"currency": "CNY"})["account"]
 
+    @functools.cached_property
+    def _tls(self):
+        return ssl.create_default_context(cafile=self.data / "ca.pem")
+
+    @functools.cached_property
+    def _authorization(self):
+        command = [self.program, "app-token", "bank", "--data", self.data, "--subject", "probe", "--ttl", "24h",
+                   "--claim", "principal_type=channel", "--claim", "member=0000", "--scope", "customers:write,accounts:open,cash:write"]
+        return {"Authorization": f"Bearer {subprocess.check_output(command, text=True).strip()}"}
+
     def _write(self, method, path, body):
         host, port = self.gateways()[0]
-        headers = {"Content-Type": "application/json", "Idempotency-Key": str(uuid.uuid4())}
-        url = f"http://{host}:{port}{path}"
+        headers = {"Content-Type": "application/json", "Idempotency-Key": str(uuid.uuid4()), **self._authorization}
+        url = f"https://{host}:{port}{path}"
         request = urllib.request.Request(url, json.dumps(body).encode(), headers, method=method)
-        with urllib.request.urlopen(request, timeout=30) as answer:
+        with urllib.request.urlopen(request, timeout=30, context=self._tls) as answer:
             return json.load(answer)
 
     def writer(self, account, apart_from):
@@ -142,7 +154,8 @@ class Dujiang:
         from probe import BankWriter  # It needs the driver of the peer's database, which not every benchmark has.
 
         gateways = self.gateways(apart_from)
-        return lambda number: BankWriter(gateways[number % len(gateways):] + gateways[:number % len(gateways)], account)
+        return lambda number: BankWriter(gateways[number % len(gateways):] + gateways[:number % len(gateways)], account,
+                                         self._tls, self._authorization)
 
     def processes(self):
         """All processes but PostgreSQL's: pairs of kind and process id."""

@@ -104,12 +104,13 @@ class PostgresWriter:
 class BankWriter:
     """Makes a deposit through a gateway; a new connection goes to the first gateway that takes it."""
 
-    def __init__(self, gateways, account):
+    def __init__(self, gateways, account, tls, authorization):
+        self._authorization = authorization
         self._account = account
         error = None
         for host, port in gateways:
             try:
-                self._connection = http.client.HTTPConnection(host, port, timeout=TIMEOUT_S)
+                self._connection = http.client.HTTPSConnection(host, port, timeout=TIMEOUT_S, context=tls)
                 self._connection.connect()
                 return
             except OSError as refused:
@@ -118,7 +119,7 @@ class BankWriter:
 
     def write(self):
         body = json.dumps({"amount": {"minor": 1, "currency": "CNY"}})
-        headers = {"Content-Type": "application/json", "Idempotency-Key": str(uuid.uuid4())}
+        headers = {"Content-Type": "application/json", "Idempotency-Key": str(uuid.uuid4()), **self._authorization}
         self._connection.request("POST", f"/v1/accounts/{self._account}/deposits", body, headers)
         answer = self._connection.getresponse()
         text = answer.read()

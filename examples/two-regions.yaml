@@ -94,3 +94,6 @@ units:
 
 # The database of a unit with many customers wants more memory than the 64 MB it has if nothing is said: write
 # `buffers_mb: 4096` beside its `port`. A change is taken in by each database when it next starts.
+
+# Gateways serve HTTPS with a certificate from the platform's CA, and the platform issues the bank's access tokens. See
+# docs/guides/authentication.md for your own certificates and OIDC provider.

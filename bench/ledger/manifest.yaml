@@ -1,4 +1,5 @@
 # One unit with a synchronous standby: the pair that pgbench gets, too.
+# Every request carries an access token. Remove `plain_http` to include client TLS, on both ends, in the measurement.
 platform: bench-ledger
 
 control:
@@ -9,10 +10,10 @@ regions:
     data_centers:
       - name: chengdu-1
         network: 127.93.11.0/24
-        gateway: { port: 8080, threads: 1 }
+        gateway: { port: 8080, threads: 1, plain_http: true }
       - name: chengdu-2
         network: 127.93.12.0/24
-        gateway: { port: 8080, threads: 1 }
+        gateway: { port: 8080, threads: 1, plain_http: true }
 
 applications:
   - name: bank

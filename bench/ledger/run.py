@@ -222,8 +222,8 @@ class Bank(Dujiang):
         return self.data.with_name(f"accounts-{home}")
 
     def _saturate(self, home, kind, connections, seconds, *pace):
-        gateway = json.loads((self.data / "dc" / home / "units.json").read_text())["gateway"].removeprefix("http://")
-        command = [self.program.with_name("examples") / "saturate", kind, gateway, self._numbers(home), connections, seconds, *pace]
+        gateway = json.loads((self.data / "dc" / home / "units.json").read_text())["gateway"]
+        command = [self.program.with_name("examples") / "saturate", kind, self.data, gateway, self._numbers(home), connections, seconds, *pace]
         return subprocess.Popen([str(word) for word in command], stdout=subprocess.PIPE, text=True)
 
     def load(self, kind, connections, seconds, *pace):

@@ -81,6 +81,19 @@ const walk = {
     await page.getByRole('row', { name: new RegExp(DC) }).first().waitFor();
   },
 
+  async 'issues an access token'() {
+    await button('Issue access token…').click();
+    await dialog.getByLabel('Subject').fill('li');
+    await dialog.getByLabel('Scopes').fill('accounts:read payments:write');
+    await dialog.getByLabel('Claims').fill('principal_type=customer');
+    await dialog.getByRole('button', { name: 'Issue', exact: true }).click();
+    const token = await dialog.getByLabel('Access token (shown only once)').inputValue();
+    const claims = JSON.parse(Buffer.from(token.split('.')[1], 'base64url'));
+    assert.deepEqual([claims.sub, claims.scope, claims.principal_type], ['li', 'accounts:read payments:write', 'customer']);
+    await look('app-token');
+    await page.keyboard.press('Escape');
+  },
+
   async 'and adds a unit that has a copy there'() {
     await go('Units');
     await button('Add a unit…').click();

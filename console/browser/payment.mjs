@@ -4,10 +4,11 @@ import { randomBytes } from 'node:crypto';
 
 const random = (bytes) => randomBytes(bytes).toString('hex');
 
-/** Pays in something at a gateway; gives the trace that the payment was sent with. */
+/** Makes a deposit and returns its trace ID. Needs an access token in BANK_TOKEN and the platform's CA in NODE_EXTRA_CA_CERTS. */
 export async function pay(gateway) {
   const send = async (method, path, body, headers = {}) => {
-    const all = { 'content-type': 'application/json', 'idempotency-key': random(16), ...headers };
+    const authorization = `Bearer ${process.env.BANK_TOKEN}`;
+    const all = { authorization, 'content-type': 'application/json', 'idempotency-key': random(16), ...headers };
     const answer = await fetch(`${gateway}${path}`, { method, headers: all, body: JSON.stringify(body) });
     assert(answer.ok, `${method} ${path}: ${answer.status}`);
     return answer.json();

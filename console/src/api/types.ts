@@ -26,6 +26,8 @@ export type Application = Resource<
     routes: { prefix: string; key: { in: 'segment' | 'header' | 'none'; form?: 'hash' | 'account'; name?: string } }[];
     /** The names customers find it by. */
     dns?: { zone: string; names: string[]; ttl_s: number };
+    /** The OIDC provider of its access tokens; without one, the platform issues them. */
+    auth?: { issuer: string; audience: string };
   },
   object
 > & { labels: Record<string, string> };

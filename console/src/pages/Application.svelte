@@ -16,6 +16,7 @@
   import Section from '../parts/Section.svelte';
   import Waiting from '../parts/Waiting.svelte';
   import { t } from '../text/text.svelte';
+  import AppToken from './AppToken.svelte';
   import Scale from './Scale.svelte';
 
   let { name }: { name: string } = $props();
@@ -25,6 +26,7 @@
   /** Longer lists have a page of their own. */
   const UNITS = 24;
 
+  let issuing = $state(false);
   let scaling = $state(false);
   const record = $derived(live.applications[name]);
   const known = $derived(live.status !== null && applicationNames(live.status, live.applications).includes(name));
@@ -43,16 +45,22 @@
       <p><Mark tone={ready === own.length ? 'good' : ready > 0 ? 'busy' : 'bad'}>{t().applications.ready(ready, own.length)}</Mark></p>
     </div>
     {#if record}
-      <Action action="resources.write" onclick={() => (scaling = true)}>{t().applications.scale.ask}</Action>
+      <div class="orders">
+        {#if !record.spec.auth}
+          <Action action="app-tokens.issue" onclick={() => (issuing = true)}>{t().applications.token.open}</Action>
+        {/if}
+        <Action action="resources.write" onclick={() => (scaling = true)}>{t().applications.scale.ask}</Action>
+      </div>
     {/if}
   </div>
 
   {#if record}
-    {@const { program, args, port, instances, dns } = record.spec}
+    {@const { program, args, port, instances, dns, auth } = record.spec}
     <dl class="facts">
       <div><dt>{t().applications.program}</dt><dd><code>{[program, ...args].join(' ')}</code></dd></div>
       <div><dt>{t().applications.each}</dt><dd>{instances}</dd></div>
       <div><dt>{t().applications.port}</dt><dd>{port}</dd></div>
+      <div><dt>{t().applications.token.issuer}</dt><dd>{auth?.issuer ?? t().applications.token.platform}</dd></div>
       {#if dns}
         <div>
           <dt>{t().applications.names}</dt>
@@ -101,6 +109,7 @@
     <Section title={t().units.history}><Happenings items={happenings(events, []).slice(0, EVENTS)} /></Section>
   {/if}
   <LatestLogs query="process={name}" />
+  {#if issuing}<AppToken {name} onclose={() => (issuing = false)} />{/if}
   {#if scaling && record}<Scale {record} onclose={() => (scaling = false)} />{/if}
 {:else if live.status}
   <h1>{name}</h1>

@@ -66,6 +66,18 @@ export const places = {
       header: (name: string) => `the header ${name}`,
       none: 'nowhere: any unit answers',
     },
+    token: {
+      issuer: 'Token issuer',
+      platform: 'This platform',
+      open: 'Issue access token…',
+      title: (name: string) => `Access token for ${name}`,
+      subject: 'Subject',
+      scopes: 'Scopes, separated by spaces',
+      claims: 'Claims as name=value, separated by spaces',
+      note: 'The token is valid for one hour and cannot be revoked. The request is recorded in the audit log.',
+      issue: 'Issue',
+      result: 'Access token (shown only once)',
+    },
     scale: {
       ask: 'Run more or fewer…',
       title: (name: string) => `Instances of ${name}`,

@@ -46,6 +46,18 @@ export const places: Places = {
       header: (name) => `请求头 ${name}`,
       none: '无：任一单元均可应答',
     },
+    token: {
+      issuer: '令牌签发方',
+      platform: '本平台',
+      open: '签发访问令牌…',
+      title: (name) => `${name} 的访问令牌`,
+      subject: '主体',
+      scopes: '权限范围（以空格分隔）',
+      claims: '声明（名称=值，以空格分隔）',
+      note: '令牌有效期为一小时，无法撤销。本次请求将记入审计日志。',
+      issue: '签发',
+      result: '访问令牌（仅显示一次）',
+    },
     scale: {
       ask: '增减实例…',
       title: (name) => `${name} 的实例`,

@@ -113,6 +113,8 @@ actions! {
     AccessTokensRead = "access-tokens.read", Refusal;
     /// Make one, or make one useless.
     AccessTokensWrite = "access-tokens.write", Change;
+    /// Issue an access token for any client of an application.
+    AppTokensIssue = "app-tokens.issue", Beginning;
     /// Who may sign in, and as what.
     UsersRead = "users.read", Refusal;
     /// Create, change, disable, reset or delete them.

@@ -132,6 +132,7 @@ permit (
         Action::"tokens.write",
         Action::"users.write",
         Action::"access-tokens.write",
+        Action::"app-tokens.issue",
         Action::"store.backup"
     ],
     resource

@@ -46,7 +46,7 @@ fn data_center(dc: &DataCenter) -> [Cell; 5] {
         dc.name.as_str().into(),
         spec.region.as_str().into(),
         spec.network.to_string().into(),
-        spec.gateway_address().to_string().into(),
+        spec.gateway_url().into(),
         spec.gateway.threads.to_string().into(),
     ]
 }

@@ -21,7 +21,7 @@ pub(crate) fn data_center(name: &str, network: &str) -> DataCenter {
     let spec = DataCenterSpec {
         region: RegionId::new("r").unwrap(),
         network: network.parse().unwrap(),
-        gateway: GatewaySpec { port: 8080, threads: 1 },
+        gateway: GatewaySpec { port: 8080, threads: 1, ..GatewaySpec::default() },
         observation: Observation::default(),
     };
     resource(Kind::DataCenter, name, spec, Empty {})
@@ -36,6 +36,7 @@ pub(crate) fn application(name: &str) -> Application {
         instances: 2,
         port: 9000,
         dns: None,
+        auth: None,
         objectives: Objectives::default(),
         routes: vec![RouteRule {
             prefix: "/v1/accounts/".to_owned(),

@@ -35,7 +35,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use dujiang_identity::{Acceptor, Authority, Expect, Identity, Role};
+use dujiang_identity::{Acceptor, Authority, CertificateReloader, Expect, Identity, Role, TokenIssuer};
 use dujiang_store::Store;
 use dujiang_types::api::PlatformSecret;
 use dujiang_unit::Timing;
@@ -59,7 +59,6 @@ pub use workbench::provider::{ProviderSpec, SignInOffer};
 use crate::error::chain;
 use crate::server::Door;
 use crate::state::Shared;
-use crate::workbench::certificate::Followed;
 
 /// Who a control server is, and by what it lets others be.
 #[derive(Debug, Clone)]
@@ -70,6 +69,8 @@ pub struct Trust {
     pub authority: Arc<Authority>,
     /// Certifies members of the store.
     pub store_authority: Arc<Authority>,
+    /// Signs access tokens for applications.
+    pub token_issuer: Arc<TokenIssuer>,
     /// What an agent that joins is given: databases' passwords come from it (0007).
     pub secret: PlatformSecret,
     /// File with the [`ProviderSpec`] by which people may sign in; there need not be one.
@@ -201,13 +202,13 @@ impl Control {
         let (api, shared) = (self.api.clone(), Arc::clone(&self.shared));
         self.workbench = Some(match certificate {
             Some(file) => {
-                let certificate = Followed::open(file).await?;
-                let door = Door::Session(certificate.acceptor.clone());
+                let certificate = CertificateReloader::open(&[file])?;
+                let door = Door::Session(certificate.acceptor());
                 let server = server::serve(listener, door, workbench::router_over_tls(api), shared);
                 tokio::spawn(async {
                     tokio::select! {
                         () = server => {}
-                        never = certificate.follow() => match never {},
+                        never = certificate.run() => match never {},
                     }
                 })
             }

@@ -37,6 +37,14 @@ pub(crate) fn data_center(records: &Records, name: &DcId, spec: &DataCenterSpec)
     mistakes.require((1..=GATEWAY_THREADS_MAX).contains(&spec.gateway.threads), || {
         format!("spec.gateway.threads: {} is not between 1 and {GATEWAY_THREADS_MAX}", spec.gateway.threads)
     });
+    for file in &spec.gateway.certificates {
+        mistakes.require(file.starts_with('/') && !file.contains('\0'), || {
+            format!("spec.gateway.certificates: {file:?} must be an absolute path")
+        });
+    }
+    mistakes.require(!spec.gateway.plain_http || spec.gateway.certificates.is_empty(), || {
+        "spec.gateway.certificates: conflicts with plain_http; remove one of them".to_owned()
+    });
     for (other, record) in records.datacenters.iter().filter(|(other, _)| *other != name) {
         mistakes.require(!spec.network.overlaps(record.spec.network), || {
             format!("spec.network: {} overlaps {} of {other}", spec.network, record.spec.network)
@@ -74,6 +82,9 @@ pub(crate) fn application(records: &Records, name: &AppId, spec: &ApplicationSpe
     mistakes.require(spec.env.keys().all(|key| !key.is_empty() && !key.contains('=')), || {
         "spec.env: a name of a variable is neither empty nor contains '='".to_owned()
     });
+    if let Some(auth) = &spec.auth {
+        mistakes.0.extend(auth.validate().iter().map(|error| format!("spec.auth.{error}")));
+    }
     if let Some(dns) = &spec.dns {
         for mistake in dns.mistakes() {
             mistakes.require(false, || format!("spec.dns.{mistake}"));

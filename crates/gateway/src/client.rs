@@ -11,6 +11,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
+use dujiang_identity::SiteAcceptor;
 use dujiang_types::{Code, Problem};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
 use tokio::net::TcpStream;
@@ -44,6 +45,8 @@ enum Phase {
 pub(crate) struct ClientState {
     /// The other end.
     pub(crate) peer: SocketAddr,
+    /// True on the client port, where the peer has no platform identity.
+    pub(crate) is_external: bool,
     gateway: Cell<bool>,
     phase: Cell<Phase>,
     since: Cell<Instant>,
@@ -57,9 +60,10 @@ pub(crate) struct ClientState {
 }
 
 impl ClientState {
-    pub(crate) fn new(peer: SocketAddr, clock: &Rc<Clock>) -> Self {
+    pub(crate) fn new(peer: SocketAddr, is_external: bool, clock: &Rc<Clock>) -> Self {
         Self {
             peer,
+            is_external,
             gateway: Cell::new(false),
             // Who connects is expected to say something; only afterwards may it idle.
             phase: Cell::new(Phase::Head),
@@ -179,8 +183,27 @@ impl ClientState {
     }
 }
 
-/// What a client's connection is made of: customers' is plain, other gateways' and applications' is not.
+/// A client's connection, without or with TLS.
 pub(crate) type ClientStream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+
+/// Performs the TLS handshake on the client port. A client that sends plain HTTP gets an error response that says so.
+pub(crate) async fn accept_tls(
+    acceptor: &SiteAcceptor,
+    mut stream: TcpStream,
+    state: &Rc<ClientState>,
+) -> io::Result<ClientStream> {
+    // The sweep closes a connection that sends nothing.
+    let mut first = [0];
+    stream.peek(&mut first).await?;
+    // An HTTP method starts with a letter, a TLS record with a control character.
+    if first[0].is_ascii_uppercase() {
+        let problem = Problem::new(Code::RequestInvalid, "This port requires TLS. Use an https:// URL.");
+        stream.write_all(&problem::raw(&problem)).await?;
+        drain(Either::Left(stream), state.clone()).await;
+        return Err(io::Error::other("the client sent plain HTTP"));
+    }
+    Ok(Either::Right(Box::new(acceptor.accept(stream).await?)))
+}
 
 fn tcp(stream: &ClientStream) -> &TcpStream {
     match stream {

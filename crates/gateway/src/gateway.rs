@@ -7,7 +7,7 @@ use std::sync::atomic::AtomicUsize;
 use std::sync::mpsc;
 use std::thread::JoinHandle;
 
-use dujiang_identity::{Acceptor, Connector, Expect, Identity, Role};
+use dujiang_identity::{Acceptor, CertificateReloader, Connector, Expect, Identity, Role};
 use dujiang_types::Revision;
 use tokio::sync::watch;
 
@@ -80,7 +80,9 @@ impl Gateway {
         let mut gateway =
             Self { addresses: sockets.addresses, counts, stop, threads: Vec::new(), told, heard };
         let log = gateway.start_log(&options.access_log, threads)?;
+        let certificates = CertificateReloader::open(&options.certificates)?;
         let peers = Peers {
+            clients: (!options.certificates.is_empty()).then(|| certificates.acceptor()),
             instances: Connector::new(&options.identity, expect_instances(&options.identity))?,
             gateways: Connector::new(&options.identity, Expect::roles(&[Role::Gateway]))?,
             mesh: Acceptor::new(
@@ -112,7 +114,14 @@ impl Gateway {
             client: http_client(&options.identity, Expect::roles(&[Role::Gateway]))?,
         };
         gateway.threads.push(threads::names(server, stopped.clone(), &gateway.told)?);
-        let beside = threads::beside(link, (sockets.admin, admin), metrics, stopped.clone(), &gateway.told)?;
+        let beside = threads::beside(
+            link,
+            (sockets.admin, admin),
+            metrics,
+            certificates,
+            stopped.clone(),
+            &gateway.told,
+        )?;
         gateway.threads.push(beside);
         let cores = cores::for_each_of(threads);
         for (number, (clients, mesh)) in sockets.clients.into_iter().zip(sockets.mesh).enumerate() {

@@ -4,14 +4,13 @@
 //! it still lets through and two servers could read differently is refused here. The request is then written
 //! anew from its parts, so nothing of the client's own framing ever reaches an instance.
 
-use std::net::IpAddr;
-
 use dujiang_routing::{HeaderText, Refusal};
 use dujiang_types::Code;
 use dujiang_types::api::{HEADER_EPOCH, HEADER_HOP, HEADER_IDEMPOTENCY_KEY, HEADER_UNIT};
 use http::header::{self, HeaderMap, HeaderName};
 use http::{Method, Version, request};
 
+use crate::boundary::is_proxy_header;
 use crate::trace::{TRACEPARENT, Trace};
 
 /// True for headers that are about one connection and never pass.
@@ -117,9 +116,8 @@ impl<'r> Vetted<'r> {
             line(out, b"host", authority.as_bytes());
         }
         line(out, TRACEPARENT.as_bytes(), trace.header());
-        if let From::Client { address, text } = from {
-            forwarded_for(out, headers, text);
-            forwarded(out, headers, *address);
+        if let From::Client { address, .. } = from {
+            line(out, b"x-forwarded-for", address.as_bytes());
         }
     }
 
@@ -130,58 +128,29 @@ impl<'r> Vetted<'r> {
         let text = name.as_str();
         let ours = matches!(text, HEADER_UNIT | HEADER_EPOCH | HEADER_HOP | TRACEPARENT)
             || text == "tracestate" && !trace.is_sent
-            || matches!(text, X_FORWARDED_FOR | "forwarded") && matches!(from, From::Client { .. });
+            || matches!(from, From::Client { .. }) && is_proxy_header(text)
+            || matches!(from, From::Client { is_external: true, .. }) && text.starts_with("dujiang-");
         ours || self.nominated.contains(name)
     }
 }
 
 /// Where a request comes from.
 pub(crate) enum From {
-    /// A client: what it says about who is behind it is only a claim, so its address is added.
+    /// A client or an application. Its proxy headers are dropped, and `X-Forwarded-For` is set to its address.
     Client {
-        /// The connection's other end.
-        address: IpAddr,
-        /// The same as text.
-        text: String,
+        /// The peer's IP address.
+        address: String,
+        /// True on the client port, where all `dujiang-` headers are dropped as well.
+        is_external: bool,
     },
     /// Another gateway, which has added it already.
     Gateway,
 }
 
-const X_FORWARDED_FOR: &str = "x-forwarded-for";
 fn line(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
     out.extend_from_slice(name);
     out.extend_from_slice(b": ");
     out.extend_from_slice(value);
-    out.extend_from_slice(b"\r\n");
-}
-
-fn forwarded_for(out: &mut Vec<u8>, headers: &HeaderMap, client: &str) {
-    out.extend_from_slice(X_FORWARDED_FOR.as_bytes());
-    out.extend_from_slice(b": ");
-    for value in headers.get_all(X_FORWARDED_FOR) {
-        out.extend_from_slice(value.as_bytes());
-        out.extend_from_slice(b", ");
-    }
-    out.extend_from_slice(client.as_bytes());
-    out.extend_from_slice(b"\r\n");
-}
-
-/// The standard form is only kept up if somebody before us uses it; everybody reads the other one.
-fn forwarded(out: &mut Vec<u8>, headers: &HeaderMap, client: IpAddr) {
-    if !headers.contains_key(header::FORWARDED) {
-        return;
-    }
-    out.extend_from_slice(b"forwarded: ");
-    for value in headers.get_all(header::FORWARDED) {
-        out.extend_from_slice(value.as_bytes());
-        out.extend_from_slice(b", ");
-    }
-    let element = match client {
-        IpAddr::V4(address) => format!("for={address}"),
-        IpAddr::V6(address) => format!("for=\"[{address}]\""),
-    };
-    out.extend_from_slice(element.as_bytes());
     out.extend_from_slice(b"\r\n");
 }
 

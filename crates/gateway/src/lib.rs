@@ -20,6 +20,7 @@ mod allowance;
 mod answer;
 mod answers;
 mod body;
+mod boundary;
 mod cache;
 mod chunked;
 mod client;

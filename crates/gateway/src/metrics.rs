@@ -144,12 +144,15 @@ impl Metrics {
 
     fn threads(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
         type Of = fn(&ThreadCounts) -> &Count;
-        let counters: [(&str, &str, Of); 8] = [
+        let counters: [(&str, &str, Of); 9] = [
             ("client_connections_accepted", "Client connections accepted.", |t| &t.connections_total),
             ("client_connections_expired", "Client connections ended for being slow or idle.", |t| {
                 &t.expired
             }),
             ("malformed_requests", "Connections ended because what came was not HTTP.", |t| &t.malformed),
+            ("client_tls_handshakes_failed", "Failed TLS handshakes on the client port.", |t| {
+                &t.handshakes_failed
+            }),
             ("upstream_connections_opened", "Connections to instances and gateways.", |t| &t.upstream_opened),
             ("upstream_connections_reused", "Requests sent over a kept connection.", |t| &t.upstream_reused),
             (

@@ -21,6 +21,9 @@ pub struct Options {
     pub control: Vec<String>,
     /// Where clients connect. Port 0 takes a free one.
     pub listen: SocketAddr,
+    /// PEM files with certificate, chain and key for clients, selected by SNI; the last is the default. If the list is empty,
+    /// clients are served without TLS.
+    pub certificates: Vec<PathBuf>,
     /// Where other data centers' gateways connect, and the applications of this one.
     pub mesh: SocketAddr,
     /// Health checks and metrics.
@@ -107,6 +110,7 @@ impl Options {
             identity,
             control: Vec::new(),
             listen: any,
+            certificates: Vec::new(),
             mesh: any,
             admin: any,
             threads: 1,

@@ -15,6 +15,7 @@ use hyper::body::{Body, Incoming};
 use crate::access_log::Entry;
 use crate::answers::Told;
 use crate::body::{AnswerBody, Payload, PayloadError};
+use crate::boundary::is_internal_path;
 use crate::client::ClientState;
 use crate::forward::Outcome;
 use crate::hygiene::{From, Vetted};
@@ -111,6 +112,10 @@ impl Job<'_> {
         if let Err(problem) = self.route(request) {
             return self.unread(&problem, &body);
         }
+        if self.client.is_external && is_internal_path(request.parts.uri.path()) {
+            let problem = Problem::new(Code::RouteUnknown, "This path is not served on the client port.");
+            return self.unread(&problem, &body);
+        }
         let limits = &self.worker.limits;
         let payload =
             Payload::take(body, &self.worker.budget, limits.body_bytes_max, limits.body_read_max).await;
@@ -130,8 +135,7 @@ impl Job<'_> {
         let from = if self.client.is_gateway() {
             From::Gateway
         } else {
-            let address = self.client.peer.ip();
-            From::Client { address, text: address.to_string() }
+            From::Client { address: self.client.peer.ip().to_string(), is_external: self.client.is_external }
         };
         let mut head = Vec::with_capacity(HEAD_BYTES_TYPICAL);
         request.write(&mut head, &from, &self.trace);

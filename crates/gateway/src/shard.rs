@@ -187,6 +187,8 @@ pub(crate) struct ThreadCounts {
     pub(crate) connections_total: Count,
     /// Requests that were not HTTP.
     pub(crate) malformed: Count,
+    /// Connections to the client port that did not complete the TLS handshake.
+    pub(crate) handshakes_failed: Count,
     /// Connections ended because the client was too slow or idle.
     pub(crate) expired: Count,
     pub(crate) pool_idle: Count,

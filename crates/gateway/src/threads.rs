@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::mpsc::Sender;
 use std::thread::JoinHandle;
 
-use dujiang_identity::Acceptor;
+use dujiang_identity::{Acceptor, CertificateReloader};
 use tokio::runtime::{Builder, LocalOptions};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -74,11 +74,12 @@ pub(crate) fn worker(
     })
 }
 
-/// Starts the thread beside the traffic: the link to control, the probes, and the admin listener.
+/// Starts the thread beside the traffic: the link to control, the probes, certificate reloading, and the admin listener.
 pub(crate) fn beside(
     link: Arc<Link>,
     (admin, acceptor): (TcpListener, Acceptor),
     metrics: Arc<Metrics>,
+    certificates: CertificateReloader,
     mut stopped: watch::Receiver<bool>,
     told: &Sender<Event>,
 ) -> Result<JoinHandle<()>, Error> {
@@ -96,6 +97,7 @@ pub(crate) fn beside(
             for server in 0..link.control.len() {
                 tokio::spawn(link.clone().report(server));
             }
+            tokio::spawn(certificates.run());
             tokio::spawn(admin::serve(admin, acceptor, metrics));
             let _ = stopped.wait_for(|stopped| *stopped).await; // an error means the same
             drop(link); // kept until here: the workers end when nobody can give them a table any more

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Instant;
 
-use dujiang_identity::{Acceptor, Connector, Role};
+use dujiang_identity::{Acceptor, Connector, Role, SiteAcceptor};
 use dujiang_routing::decision::Compiled;
 use dujiang_routing::{Place, Refusal, Target as RoutingTarget};
 use dujiang_types::api::{HEADER_EPOCH, HEADER_UNIT};
@@ -23,7 +23,7 @@ use crate::access_log::AccessLogQueue;
 use crate::allowance::Allowance;
 use crate::answers::AnswerQueue;
 use crate::body::Budget;
-use crate::client::{ClientIo, ClientState};
+use crate::client::{ClientIo, ClientState, accept_tls};
 use crate::health::HealthBoard;
 use crate::hygiene::Vetted;
 use crate::limits::{DRAIN_MAX, HEAD_BYTES_MAX, PLAIN_LINES_PER_S, SAMPLES_PER_S, TICK};
@@ -61,6 +61,8 @@ pub(crate) struct Parts {
 /// Whom a worker talks to, and who talks to it.
 #[derive(Clone)]
 pub(crate) struct Peers {
+    /// From clients; `None` if they are served without TLS.
+    pub(crate) clients: Option<SiteAcceptor>,
     /// To instances.
     pub(crate) instances: Connector,
     /// To other gateways.
@@ -239,18 +241,18 @@ impl Worker {
         targets.entry(address).or_insert_with(make).clone()
     }
 
-    fn admit(self: &Rc<Self>, stream: TcpStream, peer: SocketAddr, secured: bool) {
+    fn admit(self: &Rc<Self>, stream: TcpStream, peer: SocketAddr, is_mesh: bool) {
         // An answer is written in one piece: waiting for more would only delay it.
         if stream.set_nodelay(true).is_err() {
             return; // it is gone already
         }
         let number = self.clients_made.get();
         self.clients_made.set(number + 1);
-        let client = Rc::new(ClientState::new(peer, &self.clock));
+        let client = Rc::new(ClientState::new(peer, !is_mesh, &self.clock));
         self.clients.borrow_mut().insert(number, client.clone());
         self.counts.connections_total.add(1);
         let served = Served { worker: self.clone(), number };
-        let task = tokio::task::spawn_local(serve(served, stream, client.clone(), secured));
+        let task = tokio::task::spawn_local(serve(served, stream, client.clone(), is_mesh));
         client.served_by(task.abort_handle());
     }
 
@@ -295,9 +297,9 @@ impl Drop for Served {
     }
 }
 
-async fn serve(served: Served, stream: TcpStream, client: Rc<ClientState>, secured: bool) {
+async fn serve(served: Served, stream: TcpStream, client: Rc<ClientState>, is_mesh: bool) {
     let worker = served.worker.clone();
-    let stream = if secured {
+    let stream = if is_mesh {
         // Cut like an unfinished head if it takes too long.
         match worker.peers.mesh.accept(stream).await {
             Ok((stream, peer)) => {
@@ -309,6 +311,15 @@ async fn serve(served: Served, stream: TcpStream, client: Rc<ClientState>, secur
             }
             Err(error) => {
                 tracing::debug!(peer = %client.peer, %error, "a connection is refused");
+                return;
+            }
+        }
+    } else if let Some(acceptor) = &worker.peers.clients {
+        match accept_tls(acceptor, stream, &client).await {
+            Ok(stream) => stream,
+            Err(error) => {
+                tracing::debug!(peer = %client.peer, %error, "TLS handshake failed");
+                worker.counts.handshakes_failed.add(1);
                 return;
             }
         }
@@ -331,7 +342,7 @@ async fn serve(served: Served, stream: TcpStream, client: Rc<ClientState>, secur
     drop(served);
 }
 
-async fn accept(worker: Rc<Worker>, listener: TcpListener, secured: bool) {
+async fn accept(worker: Rc<Worker>, listener: TcpListener, is_mesh: bool) {
     loop {
         while !worker.has_room() {
             worker.evict();
@@ -339,7 +350,7 @@ async fn accept(worker: Rc<Worker>, listener: TcpListener, secured: bool) {
             let _ = tokio::time::timeout(TICK, worker.room.notified()).await;
         }
         match listener.accept().await {
-            Ok((stream, peer)) => worker.admit(stream, peer, secured),
+            Ok((stream, peer)) => worker.admit(stream, peer, is_mesh),
             Err(error) => {
                 // Out of file descriptors, mostly: trying again at once would only burn the processor.
                 tracing::warn!(%error, "cannot accept a connection");
@@ -355,9 +366,9 @@ pub(crate) async fn run(parts: Parts, listeners: [std::net::TcpListener; 2]) -> 
     let [clients, mesh] = listeners;
     let (mut table, mut stop) = (parts.table.clone(), parts.stop.clone());
     let worker = Worker::new(parts);
-    let listeners = [(clients, false), (mesh, true)].map(|(listener, secured)| {
+    let listeners = [(clients, false), (mesh, true)].map(|(listener, is_mesh)| {
         let worker = worker.clone();
-        TcpListener::from_std(listener).map(|l| tokio::task::spawn_local(accept(worker, l, secured)))
+        TcpListener::from_std(listener).map(|l| tokio::task::spawn_local(accept(worker, l, is_mesh)))
     });
     let [clients, mesh] = listeners;
     let listeners = [clients?, mesh?];

@@ -35,7 +35,7 @@ impl Peer {
     pub(crate) fn of(chain: Option<&[CertificateDer<'_>]>) -> io::Result<Self> {
         let nobody = || io::Error::new(io::ErrorKind::PermissionDenied, "the peer shows no certificate");
         let certificate = chain.and_then(|chain| chain.first()).ok_or_else(nobody)?;
-        let Facts { name, not_before, not_after } = Facts::of(certificate).map_err(io::Error::other)?;
+        let Facts { name, not_before, not_after, .. } = Facts::of(certificate).map_err(io::Error::other)?;
         Ok(Self { name, not_after, renew_at: renew_at(not_before, not_after) })
     }
 

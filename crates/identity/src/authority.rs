@@ -19,6 +19,7 @@ use time::OffsetDateTime;
 
 use crate::bundle::{Bundle, write_secret};
 use crate::error::Error;
+use crate::issuer::TokenIssuer;
 use crate::name::Name;
 
 /// How long a certificate holds unless the manifest says otherwise. Renewed by half of it, so that half a day without
@@ -41,6 +42,11 @@ impl Default for Policy {
     fn default() -> Self {
         Self { lifetime_s: LIFETIME.as_secs() }
     }
+}
+
+/// The public copy of the CA certificate of the platform in `data`, with which clients verify the gateways.
+pub fn ca_file(data: &Path) -> PathBuf {
+    data.join("ca.pem")
 }
 
 /// The folder that holds the authorities. Whoever can read it can be anyone.
@@ -67,6 +73,9 @@ impl Folder {
                 write_secret(&path, &format!("{}{}", made.certificate, made.key))?;
             }
         }
+        if !self.token_key_file().exists() {
+            write_secret(&self.token_key_file(), &KeyPair::generate()?.serialize_pem())?;
+        }
         let text = serde_json::to_string(&policy).map_err(|error| Error::Invalid(error.to_string()))?;
         write_secret(&self.policy_file(), &text)
     }
@@ -79,6 +88,15 @@ impl Folder {
     /// The authority for the store's members and clients.
     pub fn store(&self) -> Result<Authority, Error> {
         self.open(self.store_file())
+    }
+
+    /// The issuer of access tokens for applications.
+    pub fn token_issuer(&self) -> Result<TokenIssuer, Error> {
+        TokenIssuer::open(self.platform()?.platform(), &self.token_key_file())
+    }
+
+    fn token_key_file(&self) -> PathBuf {
+        self.0.join("token-issuer.pem")
     }
 
     fn platform_file(&self) -> PathBuf {
@@ -169,7 +187,7 @@ impl Authority {
     /// The same for another time than the policy's.
     pub fn issue_for(&self, name: &Name, addresses: &[IpAddr], lifetime: Duration) -> Result<Bundle, Error> {
         let key = KeyPair::generate()?;
-        let certificate = self.certify(&key, name, addresses, lifetime)?;
+        let certificate = self.certify(&key, name, addresses, &[], lifetime)?;
         Ok(Bundle::new(certificate.pem(), self.certificate.clone(), key.serialize_pem()))
     }
 
@@ -187,7 +205,20 @@ impl Authority {
         lifetime: Duration,
     ) -> Result<String, Error> {
         let request = CertificateSigningRequestParams::from_pem(request)?;
-        Ok(self.certify(&request.public_key, name, addresses, lifetime)?.pem())
+        Ok(self.certify(&request.public_key, name, addresses, &[], lifetime)?.pem())
+    }
+
+    /// Like [`Self::sign`], for a server that clients also reach by DNS names.
+    pub fn sign_with_dns_names(
+        &self,
+        request: &str,
+        name: &Name,
+        addresses: &[IpAddr],
+        dns_names: &[String],
+    ) -> Result<String, Error> {
+        let request = CertificateSigningRequestParams::from_pem(request)?;
+        let lifetime = Duration::from_secs(self.policy.lifetime_s);
+        Ok(self.certify(&request.public_key, name, addresses, dns_names, lifetime)?.pem())
     }
 
     fn certify(
@@ -195,6 +226,7 @@ impl Authority {
         key: &impl PublicKeyData,
         name: &Name,
         addresses: &[IpAddr],
+        dns_names: &[String],
         lifetime: Duration,
     ) -> Result<Certificate, Error> {
         let mut params = CertificateParams::default();
@@ -203,6 +235,9 @@ impl Authority {
         let uri = name.to_string().as_str().try_into()?;
         params.subject_alt_names = vec![SanType::URI(uri)];
         params.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
+        for dns_name in dns_names {
+            params.subject_alt_names.push(SanType::DnsName(dns_name.as_str().try_into()?));
+        }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         // Everybody here is called by some and calls others.
         params.extended_key_usages =

@@ -40,6 +40,7 @@ impl fmt::Debug for Bundle {
 #[derive(Debug, Clone)]
 pub(crate) struct Facts {
     pub(crate) name: Name,
+    dns_names: Vec<String>,
     pub(crate) not_before: SystemTime,
     pub(crate) not_after: SystemTime,
 }
@@ -61,9 +62,15 @@ impl Facts {
         let at = |time: x509_parser::time::ASN1Time| {
             SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(time.timestamp()).unwrap_or_default())
         };
+        let names = alternatives.iter().flat_map(|names| &names.value.general_names);
+        let dns_names = names.filter_map(|name| match name {
+            GeneralName::DNSName(name) => Some((*name).to_owned()),
+            _ => None,
+        });
         let validity = parsed.validity();
         Ok(Self {
             name: uri.parse()?,
+            dns_names: dns_names.collect(),
             not_before: at(validity.not_before),
             not_after: at(validity.not_after),
         })
@@ -179,6 +186,11 @@ impl Bundle {
     /// When it runs out.
     pub fn not_after(&self) -> Result<SystemTime, Error> {
         Ok(self.facts()?.not_after)
+    }
+
+    /// The DNS names among the certificate's subject alternative names.
+    pub fn dns_names(&self) -> Result<Vec<String>, Error> {
+        Ok(self.facts()?.dns_names)
     }
 
     pub(crate) fn authority_der(&self) -> Result<CertificateDer<'static>, Error> {

@@ -47,6 +47,11 @@ impl Connector {
         Ok(Self(TlsConnector::from(Arc::new(crate::tls::database_client(identity, expect)?))))
     }
 
+    /// For a client without a certificate, to a server certified by one of these CAs (PEM).
+    pub fn anonymous(authorities: &str) -> Result<Self, Error> {
+        Ok(Self(TlsConnector::from(Arc::new(anonymous_config(authorities)?))))
+    }
+
     /// Shakes hands with who listens at that address. The caller bounds the time.
     pub async fn connect<S>(&self, address: IpAddr, stream: S) -> io::Result<TlsStream<S>>
     where
@@ -65,8 +70,7 @@ impl Connector {
     }
 }
 
-/// An HTTP client for those who serve everybody in plain text: gateways to their customers. It trusts nobody's
-/// certificate.
+/// An HTTP client for servers without TLS. It trusts no certificate.
 pub fn plain_http_client() -> reqwest::ClientBuilder {
     let config = ClientConfig::builder_with_provider(crate::tls::provider())
         .with_protocol_versions(crate::tls::VERSIONS)
@@ -79,11 +83,15 @@ pub fn plain_http_client() -> reqwest::ClientBuilder {
 /// An HTTP client for who comes as people do: without an identity, to a server that one of those authorities (PEM) has
 /// certified.
 pub fn client_of_site(authorities: &str) -> Result<reqwest::ClientBuilder, Error> {
-    let config = ClientConfig::builder_with_provider(crate::tls::provider())
+    let config = anonymous_config(authorities)?;
+    Ok(reqwest::Client::builder().no_proxy().https_only(true).tls_backend_preconfigured(config))
+}
+
+fn anonymous_config(authorities: &str) -> Result<ClientConfig, Error> {
+    Ok(ClientConfig::builder_with_provider(crate::tls::provider())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots(authorities)?)
-        .with_no_client_auth();
-    Ok(reqwest::Client::builder().no_proxy().https_only(true).tls_backend_preconfigured(config))
+        .with_no_client_auth())
 }
 
 /// All certificates of a text in PEM: a bank that changes its authority names the old and the new one for a while.

@@ -1,4 +1,4 @@
-//! The bank's own certificate, for people: their browsers know the bank's authority, not the platform's, and show no identity.
+//! TLS for clients without a certificate: browsers at the console and customers at the gateway.
 
 use std::fmt;
 use std::io;
@@ -56,6 +56,16 @@ impl SiteCertificate {
         &self.hosts
     }
 
+    /// True if it is valid for the DNS name. A wildcard matches one label (RFC 9525, section 6.3).
+    fn covers(&self, name: &str) -> bool {
+        self.hosts.iter().any(|host| match host.strip_prefix("*.") {
+            Some(domain) => {
+                name.split_once('.').is_some_and(|(_, parent)| parent.eq_ignore_ascii_case(domain))
+            }
+            None => host.eq_ignore_ascii_case(name),
+        })
+    }
+
     /// When it runs out.
     pub fn not_after(&self) -> SystemTime {
         self.not_after
@@ -91,7 +101,7 @@ fn host(name: &GeneralName<'_>) -> Option<String> {
     }
 }
 
-/// Accepts connections of everybody, and shows them the certificate it was given last.
+/// Accepts TLS 1.2 and 1.3 connections from any client and selects the certificate by SNI (RFC 6066, section 3).
 #[derive(Clone)]
 pub struct SiteAcceptor {
     tls: TlsAcceptor,
@@ -99,11 +109,13 @@ pub struct SiteAcceptor {
 }
 
 #[derive(Debug, Default)]
-struct Shown(Mutex<Option<Arc<CertifiedKey>>>);
+struct Shown(Mutex<Vec<SiteCertificate>>);
 
 impl ResolvesServerCert for Shown {
-    fn resolve(&self, _: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
+    fn resolve(&self, hello: ClientHello<'_>) -> Option<Arc<CertifiedKey>> {
+        let certificates = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let named = hello.server_name().and_then(|name| certificates.iter().find(|one| one.covers(name)));
+        named.or(certificates.last()).map(|certificate| Arc::clone(&certificate.certified))
     }
 }
 
@@ -126,10 +138,9 @@ impl SiteAcceptor {
         Ok(Self { tls: TlsAcceptor::from(Arc::new(config)), shown })
     }
 
-    /// Shows this one from the next connection on.
-    pub fn show(&self, certificate: &SiteCertificate) {
-        let shown = Some(Arc::clone(&certificate.certified));
-        *self.shown.0.lock().unwrap_or_else(PoisonError::into_inner) = shown;
+    /// Replaces the certificates for new connections. The first that covers the server name is used, otherwise the last.
+    pub(crate) fn show(&self, certificates: Vec<SiteCertificate>) {
+        *self.shown.0.lock().unwrap_or_else(PoisonError::into_inner) = certificates;
     }
 
     /// Shakes hands; an error if that fails or takes too long.
@@ -162,7 +173,7 @@ mod tests {
     async fn old_browsers_and_new_ones_are_let_in() {
         let (certificate, key) = made(&["workbench.bank.example"]);
         let acceptor = SiteAcceptor::new().unwrap();
-        acceptor.show(&SiteCertificate::from_pem(&format!("{certificate}{key}")).unwrap());
+        acceptor.show(vec![SiteCertificate::from_pem(&format!("{certificate}{key}")).unwrap()]);
         for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
             let mut roots = RootCertStore::empty();
             roots.add(CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap()).unwrap();

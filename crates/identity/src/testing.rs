@@ -5,10 +5,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use dujiang_types::{AppId, DcId, PlatformId};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 
 use crate::authority::{Authority, Folder, Policy};
 use crate::bundle::Bundle;
 use crate::identity::Identity;
+use crate::issuer::TokenIssuer;
 use crate::name::{Name, Role};
 
 /// An authority that certifies whatever a test wants, for addresses of this machine.
@@ -81,4 +83,39 @@ impl TestAuthority {
 /// What tests listen on.
 fn addresses() -> [IpAddr; 1] {
     [Ipv4Addr::LOCALHOST.into()]
+}
+
+/// An OIDC provider on a loopback port that serves discovery and keys until it is dropped.
+#[derive(Debug)]
+pub struct TestProvider {
+    /// The issuer URL.
+    pub url: String,
+    /// Signs the provider's tokens.
+    pub issuer: TokenIssuer,
+    _server: tokio::task::JoinSet<()>,
+}
+
+impl TestProvider {
+    /// Starts a provider with a new key.
+    pub async fn start() -> Self {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+        let url = format!("http://{}", listener.local_addr().expect("the listener is bound"));
+        let issuer = TokenIssuer::generate(url.clone()).expect("a key can be generated");
+        let discovery = serde_json::json!({"issuer": url, "jwks_uri": format!("{url}/keys")}).to_string();
+        let keys = serde_json::json!(issuer.jwks()).to_string();
+        let mut server = tokio::task::JoinSet::new();
+        server.spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let (mut stream, mut head) = (BufReader::new(stream), String::new());
+                while stream.read_line(&mut head).await.is_ok_and(|length| length > 2) {}
+                let body = match head.split(' ').nth(1) {
+                    Some("/.well-known/openid-configuration") => &discovery,
+                    Some("/keys") => &keys,
+                    _ => continue,
+                };
+                let _ = stream.write_all(format!("HTTP/1.0 200 OK\r\n\r\n{body}").as_bytes()).await;
+            }
+        });
+        Self { url, issuer, _server: server }
+    }
 }

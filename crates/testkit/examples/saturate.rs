@@ -2,7 +2,8 @@
 //! For measuring; `dujiang load` is what checks. Answers are only looked at for their status.
 //!
 //! ```text
-//! saturate KIND ADDRESS FILE CONNECTIONS SECONDS [PER_SECOND]
+//! saturate KIND DATA URL FILE CONNECTIONS SECONDS [PER_SECOND]
+//!     DATA, URL: the platform's data directory, and one of its gateways
 //!     FILE: numbers of accounts, one a line, as `dujiang-bank seed` prints them
 //!     PER_SECOND: so many requests and no more; what one waits for its turn behind a slow one counts as its latency
 //!     KIND: transfers   one between two accounts drawn at random
@@ -21,12 +22,16 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use dujiang_testkit::credentials::Credentials;
 use dujiang_testkit::load::histogram::Histogram;
+use dujiang_testkit::platform::{BANK, Platform};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::LocalSet;
+use tokio_rustls::client::TlsStream;
+use tokio_util::either::Either;
 use uuid::Uuid;
 
 /// Transfers of a bulk request.
@@ -53,6 +58,14 @@ struct Seen {
     latency: Histogram,
 }
 
+/// The gateway under load.
+#[derive(Debug, Clone)]
+struct Target {
+    address: SocketAddr,
+    tls: bool,
+    credentials: Credentials,
+}
+
 /// Who sends when.
 #[derive(Debug, Clone, Copy)]
 struct Turns {
@@ -67,7 +80,7 @@ async fn main() -> Result<(), Failure> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     let arguments: Vec<&str> = arguments.iter().map(String::as_str).collect();
     match arguments[..] {
-        [kind, address, file, connections, seconds, ref pace @ ..] if pace.len() <= 1 => {
+        [kind, data, url, file, connections, seconds, ref pace @ ..] if pace.len() <= 1 => {
             let kind = match kind {
                 "transfers" => Kind::Transfers,
                 "hot" => Kind::Hot,
@@ -85,18 +98,16 @@ async fn main() -> Result<(), Failure> {
                 }
                 None => None,
             };
-            saturate(kind, address.parse()?, accounts, Turns { connections, pace, seconds }).await
+            let (scheme, address) = url.split_once("://").ok_or("the URL has no scheme")?;
+            let credentials = Platform::open(data.as_ref())?.credentials(BANK)?;
+            let target = Target { address: address.parse()?, tls: scheme == "https", credentials };
+            saturate(kind, target, accounts, Turns { connections, pace, seconds }).await
         }
         _ => Err("see the head of this file for how it is called".into()),
     }
 }
 
-async fn saturate(
-    kind: Kind,
-    address: SocketAddr,
-    accounts: Vec<String>,
-    turns: Turns,
-) -> Result<(), Failure> {
+async fn saturate(kind: Kind, target: Target, accounts: Vec<String>, turns: Turns) -> Result<(), Failure> {
     if accounts.len() < 2 {
         return Err("a transfer needs two accounts".into());
     }
@@ -104,7 +115,7 @@ async fn saturate(
     if matches!(kind, Kind::Hot | Kind::HotBulk) {
         let deposit = format!(r#"{{"amount":{{"minor":{FUNDS_MINOR},"currency":"CNY"}}}}"#);
         let path = format!("/v1/accounts/{}/deposits", accounts[0]);
-        if Http::connect(address).await?.send("POST", &path, &deposit).await? != 201 {
+        if Http::connect(&target).await?.send("POST", &path, &deposit).await? != 201 {
             return Err("the hot account gets no money".into());
         }
     }
@@ -114,7 +125,7 @@ async fn saturate(
         .map(|nth| {
             // Spread evenly over the time between two of one connection.
             let first = turns.pace.unwrap_or_default() * nth / turns.connections;
-            local.spawn_local(client(kind, address, Rc::clone(&accounts), began + first, turns))
+            local.spawn_local(client(kind, target.clone(), Rc::clone(&accounts), began + first, turns))
         })
         .collect();
     let mut all = Seen::default();
@@ -145,12 +156,12 @@ async fn saturate(
 
 async fn client(
     kind: Kind,
-    address: SocketAddr,
+    target: Target,
     accounts: Rc<[String]>,
     first: Instant,
     turns: Turns,
 ) -> std::io::Result<Seen> {
-    let mut http = Http::connect(address).await?;
+    let mut http = Http::connect(&target).await?;
     // Another one in every run: a key that was used before would be answered with what it came to.
     let mut random = StdRng::seed_from_u64(Uuid::new_v4().as_u64_pair().0);
     let mut seen = Seen::default();
@@ -223,30 +234,39 @@ fn count(text: &[u8], what: &str) -> u64 {
 
 /// One connection that is kept, and the body of the last answer on it.
 struct Http {
-    stream: TcpStream,
+    stream: Either<TcpStream, TlsStream<TcpStream>>,
+    token: String,
     buffer: Vec<u8>,
     body: Vec<u8>,
 }
 
 impl Http {
-    async fn connect(address: SocketAddr) -> std::io::Result<Self> {
-        let stream = TcpStream::connect(address).await?;
+    async fn connect(target: &Target) -> std::io::Result<Self> {
+        let stream = TcpStream::connect(target.address).await?;
         stream.set_nodelay(true)?;
-        Ok(Self { stream, buffer: Vec::new(), body: Vec::new() })
+        let stream = if target.tls {
+            let connector = target.credentials.connector().map_err(std::io::Error::other)?;
+            Either::Right(connector.connect(target.address.ip(), stream).await?)
+        } else {
+            Either::Left(stream)
+        };
+        Ok(Self { stream, token: target.credentials.token(), buffer: Vec::new(), body: Vec::new() })
     }
 
     /// Sends a request, an order under a fresh key, and reads the answer; gives its status.
     async fn send(&mut self, method: &str, path: &str, body: &str) -> std::io::Result<u16> {
+        let token = &self.token;
         let request = if method == "GET" {
-            format!("GET {path} HTTP/1.1\r\nhost: bank\r\n\r\n")
+            format!("GET {path} HTTP/1.1\r\nhost: bank\r\nauthorization: Bearer {token}\r\n\r\n")
         } else {
             let (key, length) = (Uuid::new_v4(), body.len());
             format!(
-                "{method} {path} HTTP/1.1\r\nhost: bank\r\ncontent-type: application/json\r\n\
+                "{method} {path} HTTP/1.1\r\nhost: bank\r\nauthorization: Bearer {token}\r\ncontent-type: application/json\r\n\
                  idempotency-key: {key}\r\ncontent-length: {length}\r\n\r\n{body}"
             )
         };
         self.stream.write_all(request.as_bytes()).await?;
+        self.stream.flush().await?;
         let malformed = || std::io::Error::other("not an answer of a gateway");
         let head = loop {
             if let Some(end) = self.buffer.windows(4).position(|window| window == b"\r\n\r\n") {

@@ -295,6 +295,7 @@ impl Cluster {
         let platform = self.platform()?;
         Ok(LoadOptions {
             units: platform.unit_slots(application),
+            credentials: platform.credentials(application)?,
             gateways: platform.gateways,
             rate,
             duration: None,

@@ -337,7 +337,9 @@ impl Journal {
 
 /// True if the same request may succeed later: the code speaks of one attempt, not of the request.
 pub fn is_transient(code: Code) -> bool {
-    Problem::new(code, "").nothing_done()
+    let problem = Problem::new(code, "");
+    // A rejected token says nothing about earlier attempts with the same key.
+    problem.nothing_done() || problem.status == 401
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 //! by `dujiang-history`.
 
 pub mod cluster;
+pub mod credentials;
 pub mod drill;
 pub mod etcd;
 pub mod journal;

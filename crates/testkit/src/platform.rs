@@ -6,12 +6,14 @@ use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use dujiang_types::platform::Application;
 use dujiang_types::{AppId, DcId, SlotRange, UnitId};
 use hmac::{Hmac, KeyInit as _, Mac as _};
 use serde::Deserialize;
 use sha2::Sha256;
 
-use crate::load::{Gateway, UnitSlots};
+use crate::credentials::Credentials;
+use crate::load::{Gateway, LoadError, UnitSlots};
 
 /// The application whose books are checked.
 pub const BANK: &str = "bank";
@@ -69,6 +71,12 @@ struct UnitEntry {
     port: u16,
     database: String,
     slots: Vec<SlotRange>,
+}
+
+/// `known.json` of a data center: the agent's resource cache.
+#[derive(Debug, Deserialize)]
+struct ResourceCache {
+    applications: Vec<Application>,
 }
 
 /// Why a folder cannot be read as a platform.
@@ -152,6 +160,17 @@ impl Platform {
         self.units_of(application)
             .map(|(unit, places)| UnitSlots { unit: unit.clone(), slots: places.slots.clone() })
             .collect()
+    }
+
+    /// Client credentials for an application, according to the newest record of it that any agent has cached.
+    pub fn credentials(&self, application: &str) -> Result<Credentials, LoadError> {
+        let caches = self.gateways.iter().filter_map(|gateway| {
+            let bytes = fs::read(self.data.join("dc").join(gateway.dc.as_str()).join("known.json")).ok()?;
+            serde_json::from_slice::<ResourceCache>(&bytes).ok()
+        });
+        let records = caches.flat_map(|cache| cache.applications).filter(|record| record.name == application);
+        let auth = records.max_by_key(|record| record.revision).and_then(|record| record.spec.auth);
+        Ok(Credentials::open(&self.data, application, auth.as_ref())?)
     }
 
     /// File of the identity that a data center's databases take for their operator: its agent's.

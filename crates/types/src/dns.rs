@@ -102,6 +102,13 @@ const TTL_S_MAX: u16 = 300;
 const ZONE_LEN_MAX: usize = 180;
 
 impl DnsSpec {
+    /// The fully qualified names that resolve to the gateways, without a trailing dot.
+    pub fn host_names(&self) -> impl Iterator<Item = String> {
+        self.names
+            .iter()
+            .map(|name| if name == "@" { self.zone.clone() } else { format!("{name}.{}", self.zone) })
+    }
+
     /// What cannot be served, each in one sentence.
     pub fn mistakes(&self) -> Vec<String> {
         let mut mistakes = Vec::new();

@@ -4,6 +4,7 @@
 //! here once, so that a field means the same to a controller, an agent, a gateway and an application.
 
 pub mod api;
+pub mod auth;
 pub mod dns;
 pub mod drill;
 pub mod error;

@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::openapi::{RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
 
+use crate::auth::AuthSpec;
 use crate::dns::DnsSpec;
 use crate::observation::{Objectives, Observation};
 use crate::{DcId, RegionId, Resource};
@@ -162,6 +163,11 @@ impl DataCenterSpec {
     pub fn gateway_address(&self) -> SocketAddr {
         SocketAddr::new(self.network.host(Self::HOST_MAIN), self.gateway.port)
     }
+    /// Base URL of the gateway for clients.
+    pub fn gateway_url(&self) -> String {
+        let scheme = if self.gateway.plain_http { "http" } else { "https" };
+        format!("{scheme}://{}", self.gateway_address())
+    }
     /// Where other data centers' gateways reach this one.
     pub fn mesh_address(&self) -> SocketAddr {
         SocketAddr::new(self.network.host(Self::HOST_MAIN), 7200)
@@ -189,12 +195,19 @@ impl DataCenterSpec {
 }
 
 /// What is wanted of a data center's gateway.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct GatewaySpec {
     /// Port for clients.
     pub port: u16,
     /// Worker threads, each with its own listener.
     pub threads: u16,
+    /// Serves clients without TLS, for use behind a proxy that terminates it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub plain_http: bool,
+    /// PEM files on the gateway's host, each with a certificate, its chain and its key, selected by SNI. Other clients get a
+    /// certificate from the platform's CA.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub certificates: Vec<String>,
 }
 
 /// An application's record.
@@ -222,6 +235,9 @@ pub struct ApplicationSpec {
     /// The names customers find it by, if the sites answer for them.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dns: Option<DnsSpec>,
+    /// The OIDC provider that issues its access tokens. Without one the platform does, except in production.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub auth: Option<AuthSpec>,
     /// What its customers may expect.
     #[serde(default)]
     pub objectives: Objectives,

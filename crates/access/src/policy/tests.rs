@@ -40,9 +40,11 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         Action::ResourcesWrite | Action::ResourcesDelete => {
             role == Role::Administrator || role == Role::ApplicationTeam && kind == "applications"
         }
-        Action::TokensWrite | Action::UsersWrite | Action::AccessTokensWrite | Action::StoreBackup => {
-            role == Role::Administrator
-        }
+        Action::TokensWrite
+        | Action::UsersWrite
+        | Action::AccessTokensWrite
+        | Action::AppTokensIssue
+        | Action::StoreBackup => role == Role::Administrator,
         Action::TokensRead | Action::UsersRead | Action::AccessTokensRead | Action::AuditRead => {
             matches!(role, Role::Administrator | Role::Auditor)
         }

@@ -9,6 +9,7 @@ use dujiang_identity::{Bundle, KeyRequest, Name, Role};
 use dujiang_types::DcId;
 use dujiang_types::PlatformId;
 use dujiang_types::api::{CertificateRequest, CertificatesReply, CertificatesRequest};
+use dujiang_types::dns::DnsSpec;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
@@ -83,8 +84,9 @@ impl Identities {
         let mut trouble = String::new();
         loop {
             sleep(LOOK_EVERY).await;
-            let wanted = self.wanted(&known.borrow());
-            let due: Vec<&Name> = wanted.iter().filter(|name| self.is_due(name)).collect();
+            let records = known.borrow().clone();
+            let wanted = self.wanted(&records);
+            let due: Vec<&Name> = wanted.iter().filter(|name| self.is_due(name, &records)).collect();
             if due.is_empty() {
                 continue;
             }
@@ -144,9 +146,17 @@ impl Identities {
         wanted
     }
 
-    fn is_due(&self, name: &Name) -> bool {
-        let renew_at = Bundle::read(&self.folder.file(name)).and_then(|bundle| bundle.renew_at());
-        renew_at.map_or(true, |at| at <= SystemTime::now())
+    fn is_due(&self, name: &Name, known: &Known) -> bool {
+        let Ok(bundle) = Bundle::read(&self.folder.file(name)) else { return true };
+        // The gateway's certificate must list the applications' current DNS names.
+        if name.role() == Role::Gateway && known.complete {
+            let wanted =
+                known.applications.values().flat_map(|app| &app.spec.dns).flat_map(DnsSpec::host_names);
+            if !bundle.dns_names().is_ok_and(|names| wanted.eq(names)) {
+                return true;
+            }
+        }
+        bundle.renew_at().map_or(true, |at| at <= SystemTime::now())
     }
 
     async fn obtain(&self, due: &[&Name]) -> Result<(), String> {

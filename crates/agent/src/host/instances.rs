@@ -9,7 +9,9 @@ use dujiang_identity::{Name, Role};
 use dujiang_types::platform::{ApplicationSpec, DataCenterSpec};
 use dujiang_types::report::InstanceReport;
 use futures_util::future::join_all;
+use tokio::sync::watch;
 
+use super::jwks::JwksCache;
 use super::known::Known;
 use super::units_file::UnitsFile;
 use super::{Folder, Options};
@@ -31,6 +33,7 @@ pub(super) struct Instances {
     client: reqwest::Client,
     kept: BTreeMap<String, Kept>,
     units: Option<UnitsFile>,
+    keys: watch::Receiver<JwksCache>,
 }
 
 #[derive(Debug)]
@@ -38,26 +41,35 @@ struct Kept {
     spec: Spec,
     address: SocketAddr,
     keeper: Keeper,
+    /// Why the instance rejects every access token, if it does.
+    missing_keys: Option<String>,
 }
 
 /// What should run.
 struct Wanted {
     spec: Spec,
     address: SocketAddr,
-    /// The file it cannot do without.
-    identity: PathBuf,
+    /// False while its certificate, or the first response of its token issuer, is pending.
+    can_start: bool,
+    missing_keys: Option<String>,
 }
 
 impl Instances {
-    pub(super) fn new(options: Options, folder: Folder, client: reqwest::Client) -> Self {
-        Self { options, folder, client, kept: BTreeMap::new(), units: None }
+    pub(super) fn new(
+        options: Options,
+        folder: Folder,
+        client: reqwest::Client,
+        keys: watch::Receiver<JwksCache>,
+    ) -> Self {
+        Self { options, folder, client, kept: BTreeMap::new(), units: None, keys }
     }
 
     /// Brings what runs in line with the records.
     pub(super) async fn apply(&mut self, known: &Known) {
         let Some(dc) = known.data_centers.get(&self.options.dc) else { return };
-        self.write_units(&dc.spec, known);
-        let wanted = self.wanted(&dc.spec, known);
+        let keys = self.keys.borrow().clone();
+        self.write_units(&dc.spec, known, &keys);
+        let wanted = self.wanted(&dc.spec, known, &keys);
         let outdated: Vec<String> = self
             .kept
             .iter()
@@ -66,17 +78,18 @@ impl Instances {
             .collect();
         let stops = outdated.iter().filter_map(|name| self.kept.remove(name));
         join_all(stops.map(|kept| kept.keeper.stop(GRACE))).await;
-        for (name, Wanted { spec, address, identity }) in wanted {
-            // It is on its way; whoever starts without would only end at once.
-            if !identity.exists() {
+        for (name, Wanted { spec, address, can_start, missing_keys }) in wanted {
+            if !can_start && !self.kept.contains_key(&name) {
                 continue;
             }
             let client = self.client.clone();
-            self.kept.entry(name).or_insert_with(|| Kept {
+            let kept = self.kept.entry(name).or_insert_with(|| Kept {
                 keeper: Keeper::start(spec.clone(), client),
                 spec,
                 address,
+                missing_keys: None,
             });
+            kept.missing_keys = missing_keys;
         }
     }
 
@@ -86,10 +99,10 @@ impl Instances {
             let status = kept.keeper.status();
             InstanceReport {
                 address: kept.address,
-                ready: status.ready,
+                ready: status.ready && kept.missing_keys.is_none(),
                 pid: status.pid.and_then(|pid| u32::try_from(pid).ok()),
                 starts: status.starts,
-                note: status.note,
+                note: kept.missing_keys.clone().filter(|_| status.ready).unwrap_or(status.note),
             }
         };
         self.kept.iter().map(|(name, kept)| (name.clone(), report(kept))).collect()
@@ -101,13 +114,22 @@ impl Instances {
         join_all(kept.into_values().map(|kept| kept.keeper.stop(GRACE))).await;
     }
 
-    fn wanted(&self, dc: &DataCenterSpec, known: &Known) -> BTreeMap<String, Wanted> {
+    fn wanted(&self, dc: &DataCenterSpec, known: &Known, keys: &JwksCache) -> BTreeMap<String, Wanted> {
         let platform = self.options.identity.name().platform();
         let identity = self.options.identity_file(&Name::in_dc(platform, &self.options.dc, Role::Gateway));
-        let gateway = Wanted { spec: self.gateway(dc, &identity), address: dc.gateway_address(), identity };
+        let gateway = Wanted {
+            spec: self.gateway(dc, &identity),
+            address: dc.gateway_address(),
+            can_start: identity.exists(),
+            missing_keys: None,
+        };
         let identity = self.options.identity_file(&Name::in_dc(platform, &self.options.dc, Role::Observer));
-        let observer =
-            Wanted { spec: self.observer(dc, &identity), address: dc.observer_address(), identity };
+        let observer = Wanted {
+            spec: self.observer(dc, &identity),
+            address: dc.observer_address(),
+            can_start: identity.exists(),
+            missing_keys: None,
+        };
         let mut wanted = BTreeMap::from([(GATEWAY.to_owned(), gateway), (OBSERVER.to_owned(), observer)]);
         for (app, record) in &known.applications {
             if !record.spec.data_centers.contains(&self.options.dc) {
@@ -119,7 +141,9 @@ impl Instances {
                 let identity =
                     self.options.identity_file(&Name::application(platform, &self.options.dc, app));
                 let spec = self.instance(&name, &record.spec, address, &identity);
-                wanted.insert(name, Wanted { spec, address, identity });
+                let can_start = identity.exists() && keys.trusted(platform, app, &record.spec).is_some();
+                let missing_keys = keys.missing_keys(platform, &record.spec);
+                wanted.insert(name, Wanted { spec, address, can_start, missing_keys });
             }
         }
         wanted
@@ -156,6 +180,10 @@ impl Instances {
             ("--cache", self.folder.dc.join("gateway/routing.json").display().to_string()),
         ];
         args.extend(rest.into_iter().flat_map(|(name, value)| [name.to_owned(), value]));
+        if dc.gateway.plain_http {
+            args.push("--plain-http".to_owned());
+        }
+        args.extend(dc.gateway.certificates.iter().map(|file| format!("--certificate={file}")));
         self.spec(GATEWAY, self.options.program.clone(), args, BTreeMap::new(), admin, Priority::Works)
     }
 
@@ -190,8 +218,12 @@ impl Instances {
         Spec { env, ..spec }
     }
 
-    fn write_units(&mut self, dc: &DataCenterSpec, known: &Known) {
-        let file = UnitsFile::of(&self.options.dc, dc, known);
+    fn write_units(&mut self, dc: &DataCenterSpec, known: &Known, keys: &JwksCache) {
+        let platform = self.options.identity.name().platform();
+        let applications = known.applications.iter();
+        let issuers = applications
+            .filter_map(|(name, app)| Some((name.clone(), keys.trusted(platform, name, &app.spec)?)));
+        let file = UnitsFile::of(&self.options.dc, dc, known, issuers.collect());
         if self.units.as_ref() == Some(&file) {
             return;
         }

@@ -6,6 +6,7 @@ mod examine;
 mod handle;
 mod identities;
 mod instances;
+mod jwks;
 mod known;
 mod machine;
 mod member;
@@ -288,7 +289,10 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
     let over = Arc::new(Notify::new());
     let reporter = Reporter::new(shared.clone(), known.clone());
     let reporting = tokio::spawn(report_until(reporter, news, over.clone()));
-    let instances = Instances::new(options, folder.clone(), own);
+    let (cache, keys) = watch::channel(jwks::JwksCache::load(&jwks::cache_file(&options)));
+    let refreshing =
+        tokio::spawn(jwks::refresh(options.clone(), shared.client.clone(), known.clone(), cache));
+    let instances = Instances::new(options, folder.clone(), own, keys);
     let mut agent = Agent {
         shared,
         known,
@@ -313,6 +317,7 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
     }
     watching.abort();
     keeping.abort();
+    refreshing.abort();
     remembering.abort();
     if let Some(member) = member {
         member.stop().await;

@@ -103,9 +103,12 @@ async fn metrics(State(app): State<App>) -> Response {
     // On a thread made for that: a disk that hangs must not hold up a promise.
     let identities = Arc::clone(&app.shared.identities);
     let of_identities = tokio::task::spawn_blocking(move || identities.figures(&known));
+    let jwks_file = super::jwks::cache_file(&app.shared.options);
+    let of_jwks = tokio::task::spawn_blocking(move || super::jwks::JwksCache::load(&jwks_file).metric());
     let replicas: Vec<_> = handles.values().filter_map(|handle| handle.replica()).collect();
     let replicas: Vec<_> = replicas.iter().map(AsRef::as_ref).collect();
     let mut figures = postgres::figures(&replicas).await;
+    figures.extend(of_jwks.await);
     figures.extend(of_identities.await.into_iter().flatten());
     let mut text = String::new();
     match encode_registry(&mut text, &app.shared.metrics.registry).and(figure::text(figures)) {

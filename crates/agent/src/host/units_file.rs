@@ -1,9 +1,12 @@
 //! What applications need to know of their units: `units.json`.
 
+use std::collections::BTreeMap;
+
 use dujiang_types::platform::DataCenterSpec;
-use dujiang_types::{DcId, Slot};
+use dujiang_types::{AppId, DcId, Slot};
 use serde::Serialize;
 
+use super::jwks::TrustedIssuer;
 use super::known::Known;
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -17,6 +20,8 @@ pub(super) struct UnitsFile {
     units: Vec<UnitEntry>,
     /// All others.
     elsewhere: Vec<UnitElsewhere>,
+    /// The token issuer of each application.
+    issuers: BTreeMap<AppId, TrustedIssuer>,
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
@@ -43,7 +48,12 @@ struct UnitElsewhere {
 
 impl UnitsFile {
     /// As the records have it, for the applications of a data center.
-    pub(super) fn of(here: &DcId, dc: &DataCenterSpec, known: &Known) -> Self {
+    pub(super) fn of(
+        here: &DcId,
+        dc: &DataCenterSpec,
+        known: &Known,
+        issuers: BTreeMap<AppId, TrustedIssuer>,
+    ) -> Self {
         let (mut units, mut elsewhere) = (Vec::new(), Vec::new());
         for (name, unit) in &known.units {
             let (unit_name, application) = (name.to_string(), unit.spec.application.to_string());
@@ -65,10 +75,11 @@ impl UnitsFile {
         }
         Self {
             dc: here.clone(),
-            gateway: format!("http://{}", dc.gateway_address()),
+            gateway: dc.gateway_url(),
             mesh: format!("https://{}", dc.mesh_address()),
             units,
             elsewhere,
+            issuers,
         }
     }
 }
@@ -103,7 +114,7 @@ mod tests {
             unit("unit-5", "bank", "c", &["b", "c"], &[]),
         ];
         let known = Known::remembered(Vec::new(), Vec::new(), units);
-        let file = UnitsFile::of(&DcId::new("a").unwrap(), &dc.spec, &known);
+        let file = UnitsFile::of(&DcId::new("a").unwrap(), &dc.spec, &known, BTreeMap::new());
         let file: Value = serde_json::to_value(&file).unwrap();
         let here = [("unit-1", "0-99", true), ("unit-2", "100-199", false)].map(|(name, slots, home)| {
             json!({"unit": name, "application": "bank", "host": "127.0.11.1", "port": 5401,

@@ -57,7 +57,16 @@ fn trust(args: &Args, context: &Context, secret: PlatformSecret) -> Result<Trust
     };
     let identity = Identity::of_authority(Arc::clone(&authority), &name, &[args.listen.ip()])?;
     let [provider, policies] = [PROVIDER, ACCESS].map(|file| context.data().join(file));
-    Ok(Trust { identity, authority, store_authority: Arc::new(folder.store()?), secret, provider, policies })
+    let token_issuer = Arc::new(folder.token_issuer()?);
+    Ok(Trust {
+        identity,
+        authority,
+        token_issuer,
+        store_authority: Arc::new(folder.store()?),
+        secret,
+        provider,
+        policies,
+    })
 }
 
 /// Runs the command.

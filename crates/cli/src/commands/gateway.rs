@@ -27,6 +27,12 @@ pub struct Args {
     /// Where clients connect
     #[arg(long, value_name = "ADDR")]
     listen: SocketAddr,
+    /// PEM file with certificate, chain and key, selected by SNI; can be repeated. Other clients get the --identity certificate
+    #[arg(long = "certificate", value_name = "FILE")]
+    certificates: Vec<PathBuf>,
+    /// Serve clients without TLS
+    #[arg(long, conflicts_with = "certificates")]
+    plain_http: bool,
     /// Where other data centers' gateways connect
     #[arg(long, value_name = "ADDR")]
     mesh: SocketAddr,
@@ -62,7 +68,9 @@ impl FromStr for Where {
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     logging::to_stderr();
+    let default_certificate = context.identity().filter(|_| !args.plain_http).map(PathBuf::from);
     let options = Options {
+        certificates: args.certificates.iter().cloned().chain(default_certificate).collect(),
         control: context.required_controls()?,
         listen: args.listen,
         mesh: args.mesh,

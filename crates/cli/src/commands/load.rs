@@ -73,6 +73,9 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     }
     let options = Options {
         units,
+        credentials: platform
+            .credentials(application)
+            .map_err(|e| Failure::because("cannot start the load", &e))?,
         gateways: platform.gateways,
         rate: args.rate,
         duration: args.duration,

@@ -5,6 +5,7 @@
 
 pub mod agent;
 pub mod alerts;
+pub mod app_token;
 pub mod apply;
 pub mod approve;
 pub mod audit;

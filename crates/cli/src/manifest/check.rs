@@ -428,7 +428,7 @@ fn ports(draft: &Draft, mistakes: &mut Mistakes) {
 /// What every data center has at the same ports, some of it only with a control server in each.
 fn fixed_addresses(network: &At<dujiang_types::platform::Network>) -> [(SocketAddr, &'static str); 12] {
     // Only the network matters for these.
-    let gateway = GatewaySpec { port: 0, threads: 1 };
+    let gateway = GatewaySpec { port: 0, threads: 1, ..GatewaySpec::default() };
     let region = dujiang_types::RegionId::new("any");
     let region = region.unwrap_or_else(|_| unreachable!("a constant that is a name"));
     let spec =

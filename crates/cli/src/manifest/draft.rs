@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use dujiang_control::{AccessSpec, ProviderSpec};
 use dujiang_evidence::Suite;
+use dujiang_types::auth::AuthSpec;
 use dujiang_types::dns::DnsSpec;
 use dujiang_types::observation::{Objectives, Observation};
 use dujiang_types::platform::{KeyForm, KeySource, Network};
@@ -15,6 +16,7 @@ use dujiang_types::{AppId, DcId, PlatformId, RegionId, SlotRange, UnitId};
 
 use crate::figures::parse_duration;
 
+use super::client_access::{read_auth, read_certificates};
 use super::fields::{At, Fields, describe, text};
 use super::mistake::Mistakes;
 use super::tree::{Node, Place, Value};
@@ -106,6 +108,10 @@ pub struct DataCenterDraft {
     pub gateway_port: Option<At<u16>>,
     /// `gateway.threads`
     pub gateway_threads: Option<At<u16>>,
+    /// `gateway.plain_http`
+    pub plain_http: bool,
+    /// `gateway.certificates`
+    pub certificates: Vec<String>,
     /// `launcher`
     pub launcher: Vec<String>,
 }
@@ -144,6 +150,8 @@ pub struct ApplicationDraft {
     pub routes: Vec<RouteDraft>,
     /// `dns`
     pub dns: Option<At<DnsSpec>>,
+    /// `auth`
+    pub auth: Option<AuthSpec>,
     /// `objectives`
     pub objectives: Objectives,
 }
@@ -210,6 +218,8 @@ impl Draft {
         let (regions, data_centers) = read_regions(&fields, mistakes);
         let applications = fields.items("applications", "[{ name: bank, ... }]", mistakes);
         let units = fields.items("units", "[{ name: unit-1, ... }]", mistakes);
+        let access = super::access::read(&fields, mistakes);
+        let production = access.production;
         Some(Self {
             platform: fields.parsed("platform", "two-regions", mistakes),
             allow_non_loopback: read_flag(&fields, "allow_non_loopback", mistakes),
@@ -221,11 +231,14 @@ impl Draft {
             lifetime: read_lifetime(&fields, mistakes),
             observation: super::observation::read(&fields, mistakes),
             provider: super::sign_in::read(&fields, mistakes),
-            access: super::access::read(&fields, mistakes),
+            access,
             regions,
             data_centers,
             witness: WitnessDraft::read(&fields, mistakes),
-            applications: applications.iter().filter_map(|n| ApplicationDraft::read(n, mistakes)).collect(),
+            applications: applications
+                .iter()
+                .filter_map(|n| ApplicationDraft::read(n, production, mistakes))
+                .collect(),
             units: units.iter().filter_map(|n| UnitDraft::read(n, mistakes)).collect(),
             units_at: fields.place("units"),
         })
@@ -313,9 +326,13 @@ impl DataCenterDraft {
             Fields::of(node, "a data center", &["name", "network", "gateway", "launcher"], mistakes)?;
         let name = fields.parsed("name", "chengdu-1", mistakes);
         let network = fields.parsed("network", "127.0.11.0/24", mistakes);
-        let gateway = fields
-            .required("gateway", "{ port: 8080, threads: 1 }", mistakes)
-            .and_then(|node| Fields::of(node, "`gateway`", &["port", "threads"], mistakes));
+        let gateway = fields.required("gateway", "{ port: 8080, threads: 1 }", mistakes).and_then(|node| {
+            Fields::of(node, "`gateway`", &["port", "threads", "plain_http", "certificates"], mistakes)
+        });
+        let plain_http = gateway.as_ref().is_some_and(|gateway| read_flag(gateway, "plain_http", mistakes));
+        let certificates = gateway
+            .as_ref()
+            .map_or_else(Vec::new, |gateway| read_certificates(gateway, plain_http, mistakes));
         let (gateway_port, gateway_threads) = gateway.map_or((None, None), |gateway| {
             (
                 gateway.number("port", 1..=u16::MAX, "8080", mistakes),
@@ -323,12 +340,21 @@ impl DataCenterDraft {
             )
         });
         let launcher = read_words(&fields, "launcher", "[ip, netns, exec, chengdu-1]", mistakes);
-        Some(Self { name, region, network, gateway_port, gateway_threads, launcher })
+        Some(Self {
+            name,
+            region,
+            network,
+            gateway_port,
+            gateway_threads,
+            plain_http,
+            certificates,
+            launcher,
+        })
     }
 }
 
 impl ApplicationDraft {
-    fn read(node: &Node, mistakes: &mut Mistakes) -> Option<Self> {
+    fn read(node: &Node, production: bool, mistakes: &mut Mistakes) -> Option<Self> {
         const FIELDS: &[&str] = &[
             "name",
             "program",
@@ -339,6 +365,7 @@ impl ApplicationDraft {
             "port",
             "routes",
             "dns",
+            "auth",
             "objectives",
         ];
         let fields = Fields::of(node, "an application", FIELDS, mistakes)?;
@@ -353,6 +380,7 @@ impl ApplicationDraft {
             port: fields.number("port", 1..=u16::MAX, "9000", mistakes),
             routes: routes.iter().filter_map(|node| RouteDraft::read(node, mistakes)).collect(),
             dns: fields.optional("dns").and_then(|node| super::names::read(node, mistakes)),
+            auth: read_auth(&fields, production, mistakes),
             objectives: super::observation::read_objectives(&fields, mistakes),
         })
     }

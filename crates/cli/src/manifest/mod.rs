@@ -2,6 +2,7 @@
 
 pub mod access;
 pub mod check;
+pub mod client_access;
 pub mod draft;
 pub mod fields;
 pub mod mistake;
@@ -258,7 +259,12 @@ impl Draft {
 
 impl DataCenterDraft {
     fn finish(self, observation: &Observation) -> Option<(DcId, DataCenterSpec)> {
-        let gateway = GatewaySpec { port: self.gateway_port?.value, threads: self.gateway_threads?.value };
+        let gateway = GatewaySpec {
+            port: self.gateway_port?.value,
+            threads: self.gateway_threads?.value,
+            plain_http: self.plain_http,
+            certificates: self.certificates,
+        };
         Some((
             self.name?.value,
             DataCenterSpec {
@@ -281,6 +287,7 @@ impl ApplicationDraft {
             instances: self.instances?.value,
             port: self.port?.value,
             dns: self.dns.map(|dns| dns.value),
+            auth: self.auth,
             objectives: self.objectives,
             routes: self.routes.into_iter().map(RouteDraft::finish).collect::<Option<_>>()?,
         };

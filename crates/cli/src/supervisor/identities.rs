@@ -5,8 +5,8 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use dujiang_agent::IdentityFolder;
-use dujiang_identity::{Authority, Bundle, Error, Identity, Name, Role};
+use dujiang_agent::{IdentityFolder, files};
+use dujiang_identity::{Authority, Bundle, Error, Identity, Name, Role, ca_file};
 use dujiang_types::DcId;
 use dujiang_types::platform::{DataCenterSpec, Network};
 
@@ -41,6 +41,9 @@ impl Issuer {
             let authorities = dujiang_identity::Folder::of(folder.path());
             authorities.prepare(&manifest.platform, manifest.identities)?;
             let authority = Arc::new(authorities.platform()?);
+            let path = ca_file(folder.path());
+            files::write_whole(&path, authority.certificate().as_bytes(), files::MODE_PUBLIC)
+                .map_err(|source| Error::File { what: "write", path, source })?;
             let store_authority = authorities.store()?;
             let operator = Name::operator(authority.platform(), &asked_by::as_name(&asked_by::me()))?;
             let operator_file = operator_file(folder.path());

@@ -19,7 +19,6 @@ use std::time::{Duration, Instant};
 
 use dujiang_agent::{ETCD, files};
 use dujiang_control::Status;
-use dujiang_types::platform::DataCenterSpec;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 use tokio::time::sleep;
 
@@ -208,10 +207,6 @@ impl Signals {
     }
 }
 
-fn url_of(dc: &DataCenterSpec) -> String {
-    format!("http://{}", dc.gateway_address())
-}
-
 /// What cannot happen.
 enum Never {}
 
@@ -365,11 +360,12 @@ impl Supervisor {
     async fn pay(&self, began: Instant) -> Summary {
         let ms = |since: Instant| u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
         let serving_ms = ms(began);
-        let gateways: Vec<(String, String)> =
-            (self.manifest.data_centers.iter()).map(|(dc, spec)| (dc.to_string(), url_of(spec))).collect();
+        let gateways: Vec<(String, String)> = (self.manifest.data_centers.iter())
+            .map(|(dc, spec)| (dc.to_string(), spec.gateway_url()))
+            .collect();
         let mut on = self.manifest.data_centers.iter().filter(|(dc, _)| !self.folder.power_off(dc).exists());
         let paid = match on.next() {
-            Some((_, spec)) => payment::first(&self.manifest, &url_of(spec)).await,
+            Some((_, spec)) => payment::first(&self.manifest, self.folder.path(), &spec.gateway_url()).await,
             None => Ok(None),
         };
         let (payment, trouble) = match paid {

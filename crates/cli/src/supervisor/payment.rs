@@ -1,8 +1,11 @@
 //! The first payment: proof that the platform does what it is for.
 
+use std::path::Path;
 use std::time::{Duration, Instant};
 
+use dujiang_identity::ca_file;
 use dujiang_routing::slot_of;
+use dujiang_testkit::credentials::Credentials;
 use dujiang_types::api::HEADER_IDEMPOTENCY_KEY;
 use dujiang_types::{AppId, Currency, Money, Problem};
 use reqwest::{Method, RequestBuilder};
@@ -41,15 +44,23 @@ pub struct Payment {
     pub posting: String,
     /// Milliseconds from request to answer.
     pub took_ms: u64,
+    /// A shell command with which the payer makes another such payment.
+    pub curl: String,
 }
 
-/// Makes a payment between two customers of one unit through a gateway. `None` if the platform has no bank.
-pub async fn first(manifest: &Manifest, gateway: &str) -> Result<Option<Payment>, Failure> {
-    let bank = AppId::new(BANK).ok().filter(|bank| manifest.applications.contains_key(bank));
-    let (Some(_), Ok(currency)) = (bank, Currency::try_from("CNY".to_owned())) else { return Ok(None) };
-    let http = dujiang_identity::plain_http_client().timeout(ANSWER_TIMEOUT).build();
+/// Makes a payment between two customers of one unit through a gateway. `None` if the platform has no bank, or if an external
+/// provider issues the bank's tokens.
+pub async fn first(manifest: &Manifest, data: &Path, gateway: &str) -> Result<Option<Payment>, Failure> {
+    let bank = AppId::new(BANK).ok().and_then(|bank| manifest.applications.get(&bank));
+    if bank.is_none_or(|bank| bank.auth.is_some()) {
+        return Ok(None);
+    }
+    let failed = |error| Failure::because("cannot load the client credentials", &error);
+    let credentials = Credentials::open(data, BANK, None).map_err(failed)?;
+    let http = credentials.http_client().map_err(failed)?.timeout(ANSWER_TIMEOUT).build();
     let http = http.map_err(|e| Failure::because("cannot make an HTTP client", &e))?;
-    let bank = Bank { http, gateway: gateway.to_owned(), currency };
+    let currency = Currency::CNY;
+    let bank = Bank { http, token: credentials.token(), gateway: gateway.to_owned(), currency };
     let from = bank.open(PAYER).await?;
     let to = bank.open(&neighbour(manifest)).await?;
     let deposit = json!({ "amount": Money::new(DEPOSIT_MINOR, currency), "text": "first light" });
@@ -61,7 +72,26 @@ pub async fn first(manifest: &Manifest, gateway: &str) -> Result<Option<Payment>
     let receipt: Receipt =
         bank.write(&format!("/v1/accounts/{from}/transfers"), &Uuid::new_v4().to_string(), &transfer).await?;
     let took_ms = u64::try_from(began.elapsed().as_millis()).unwrap_or(u64::MAX);
-    Ok(Some(Payment { from, to, amount, posting: receipt.posting, took_ms }))
+    let curl = curl_command(
+        data,
+        &format!("{gateway}/v1/accounts/{from}/transfers"),
+        &json!({"to": to, "amount": amount}),
+    );
+    Ok(Some(Payment { from, to, amount, posting: receipt.posting, took_ms, curl }))
+}
+
+/// The command requests its own token, so it contains no secret and does not expire.
+fn curl_command(data: &Path, url: &str, body: &serde_json::Value) -> String {
+    let quote = |path: &Path| format!("'{}'", path.display().to_string().replace('\'', r"'\''"));
+    let program = std::env::current_exe().unwrap_or_else(|_| "dujiang".into());
+    let (program, ca, data) = (quote(&program), quote(&ca_file(data)), quote(data));
+    format!(
+        r#"TOKEN=$({program} app-token {BANK} --data {data} \
+  --subject {PAYER} --claim principal_type=customer --scope accounts:read,payments:write)
+curl --cacert {ca} {url} \
+  -H "authorization: Bearer $TOKEN" -H "idempotency-key: $(date +%s%N)" \
+  -H 'content-type: application/json' -d '{body}'"#
+    )
 }
 
 /// A customer whose slot belongs to the same unit as the payer's.
@@ -75,6 +105,7 @@ fn neighbour(manifest: &Manifest) -> String {
 
 struct Bank {
     http: reqwest::Client,
+    token: String,
     gateway: String,
     currency: Currency,
 }
@@ -120,7 +151,8 @@ impl Bank {
     ) -> Result<T, Failure> {
         let deadline = Instant::now() + RETRY_MAX;
         loop {
-            let request = self.http.request(method.clone(), format!("{}{path}", self.gateway));
+            let request =
+                self.http.request(method.clone(), format!("{}{path}", self.gateway)).bearer_auth(&self.token);
             let failed = match answer(request.header(HEADER_IDEMPOTENCY_KEY, key).json(body)).await {
                 Ok(value) => return Ok(value),
                 Err(failed) => failed,
@@ -144,7 +176,8 @@ struct Failed {
 }
 
 async fn answer<T: DeserializeOwned>(request: RequestBuilder) -> Result<T, Failed> {
-    let response = request.send().await.map_err(|e| Failed { why: e.to_string(), again: true })?;
+    let response =
+        request.send().await.map_err(|e| Failed { why: dujiang_types::error::chain(&e), again: true })?;
     let status = response.status();
     if status.is_success() {
         return response.json().await.map_err(|e| Failed { why: e.to_string(), again: false });

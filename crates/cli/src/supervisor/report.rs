@@ -234,13 +234,14 @@ impl Summary {
         }
         let _ = writeln!(out, "  {:<9} {}", "data", self.data.display());
         let _ = writeln!(out, "  {:<9} `dujiang logs -f`, {}", "logs", self.data.join("log").display());
-        if let Some(Payment { from, to, amount, posting, took_ms }) = &self.payment {
+        if let Some(Payment { from, to, amount, posting, took_ms, curl }) = &self.payment {
             let after = seconds(self.first_payment_ms);
             let _ = writeln!(
                 out,
                 "  {:<9} {amount} from {from} to {to} in {took_ms} ms, {after:.1} s after the start (posting {posting})",
                 "payment"
             );
+            let _ = writeln!(out, "\nMake a payment as a customer:\n{curl}");
         }
         if let Some(trouble) = &self.trouble {
             let _ = writeln!(out, "  {:<9} {}", "payment", paint.red(trouble));

@@ -44,6 +44,30 @@ fn with(from: &str, to: &str) -> String {
     EXAMPLE.replacen(from, to, 1)
 }
 
+/// A manifest with `production: true` and the OIDC provider that this requires.
+fn in_production(manifest: &str) -> String {
+    let auth = "port: 9000\n    auth: { issuer: 'https://login.example', audience: core, ca_file: /ca.pem }";
+    format!("production: true\n{}", manifest.replace("port: 9000", auth))
+}
+
+#[test]
+fn client_traffic_is_secured_unless_the_manifest_opts_out() {
+    let (_dir, programs) = built();
+    let manifest = Manifest::parse(&with("threads: 1", "threads: 1, plain_http: true"), &programs).unwrap();
+    let urls: Vec<_> = manifest.data_centers.into_values().map(|dc| dc.gateway_url()).collect();
+    assert_eq!(urls, ["http://127.0.11.1:8080", "https://127.0.12.1:8080", "https://127.0.21.1:8080"]);
+    for (text, expected) in [
+        (format!("production: true\n{EXAMPLE}"), "`auth` is missing"),
+        (in_production(EXAMPLE).replace("https://login", "http://login"), "must start with https://"),
+        (in_production(EXAMPLE).replace(", ca_file: /ca.pem", ""), "auth.ca_file: is required"),
+        (with("threads: 1", "threads: 1, certificates: [/dev/null]"), "/dev/null: there is no certificate"),
+        (with("threads: 1", "threads: 1, plain_http: true, certificates: [/a]"), "conflicts with"),
+    ] {
+        let errors = judge(&text);
+        assert!(errors.contains(expected), "{expected}: {errors}");
+    }
+}
+
 #[test]
 fn a_control_server_in_every_data_center_takes_three_of_them() {
     let (_dir, programs) = built();
@@ -171,7 +195,7 @@ const MISTAKES: &[(&str, &str, &str)] = &[
     ("gateway: { port: 8080, threads: 1 }", "gateway: { port: 8080, threads: 0 }",
         "m.yaml:19:41: `threads` is 0; write a whole number from 1 to 64"),
     ("gateway: { port: 8080, threads: 1 }", "gateway: 8080",
-        "m.yaml:19:18: `gateway` is 8080; write a mapping with `port` and `threads`"),
+        "m.yaml:19:18: `gateway` is 8080; write a mapping with `port`, `threads`, `plain_http` and `certificates`"),
     ("127.0.12.0/24", "127.0.11.0/24",
         "m.yaml:21:18: 127.0.11.0/24 overlaps 127.0.11.0/24 of data center `chengdu-1`; give each data center a network of its own"),
     ("127.0.12.0/24", "127.0.12.0/28",
@@ -323,7 +347,7 @@ fn a_banks_own_policies_are_read_with_the_manifest() {
     assert_eq!(Manifest::parse(&text, &programs).unwrap().access.policies, Some(file));
     let unsaid = Manifest::parse(EXAMPLE, &programs).unwrap().access;
     assert_eq!((unsaid.policies, unsaid.production, unsaid.approve_moves), (None, false, false));
-    let said = format!("approve_moves: true\nproduction: true\n{EXAMPLE}");
+    let said = in_production(&format!("approve_moves: true\n{EXAMPLE}"));
     let said = Manifest::parse(&said, &programs).unwrap().access;
     assert_eq!((said.production, said.approve_moves), (true, true));
     assert!(judge(&named("access.cedar")).contains("write the whole path"));
@@ -461,7 +485,7 @@ fn where_there_are_customers_failovers_keep_all_rules_unless_a_unit_says_otherwi
     assert_eq!(failovers(EXAMPLE), [Failover::Automatic; 3]);
     let one_says = with("port: 5402", "port: 5402\n    failover: automatic");
     assert_eq!(
-        failovers(&format!("production: true\n{one_says}")),
+        failovers(&in_production(&one_says)),
         [Failover::Strict, Failover::Automatic, Failover::Strict]
     );
 }

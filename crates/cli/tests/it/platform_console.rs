@@ -100,6 +100,8 @@ async fn people_work_with_the_console() {
     let pictures = Path::new(env!("CARGO_TARGET_TMPDIR")).join("../console");
     let mut walk = Command::new("node");
     walk.arg("browser/walk.mjs").args(&who).arg(&pictures).arg(&gateway).current_dir(&console);
+    walk.env("NODE_EXTRA_CA_CERTS", dujiang_identity::ca_file(cluster.data()));
+    walk.env("BANK_TOKEN", cluster.platform().unwrap().credentials("bank").unwrap().token());
     let mut walk = walk.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
     let mut answers = walk.stdin.take().unwrap();
     let mut asked = BufReader::new(walk.stdout.take().unwrap()).lines();

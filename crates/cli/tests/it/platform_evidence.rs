@@ -5,7 +5,9 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
+use dujiang_identity::testing::TestProvider;
 use dujiang_testkit::cluster::{Cluster, DATA_CENTERS, PATIENCE};
+use dujiang_testkit::credentials::{Credentials, token_request};
 use dujiang_testkit::processes;
 use dujiang_types::Kind;
 use dujiang_types::drill::Drill;
@@ -112,9 +114,25 @@ async fn a_drill_leaves_evidence_that_somebody_else_can_check() {
 async fn a_drill_in_production_begins_when_somebody_else_has_approved_it() {
     let cluster = Cluster::prepare().unwrap();
     let manifest = fs::read_to_string(cluster.manifest()).unwrap();
+    let provider = TestProvider::start().await;
+    let token = text(&cluster.data().with_file_name("token"));
+    fs::write(&token, provider.issuer.issue("core", &token_request()).unwrap()).unwrap();
+    let auth = serde_json::json!({"issuer": provider.url, "audience": "core",
+        "report_token_file": token, "drill_token_file": token});
+    let manifest = manifest.replace("port: 9000", &format!("port: 9000\n    auth: {auth}"));
     fs::write(cluster.manifest(), format!("production: true\n{manifest}")).unwrap();
     cluster.up().await.unwrap();
     cluster.whole().await.unwrap();
+    // Everything below relies on the cached keys.
+    drop(provider);
+    expect(&cluster, 0, &["books"]).await;
+    let denied = cluster.dujiang(&["app-token", "bank", "--subject", "li"]).await.unwrap_err();
+    assert!(denied.to_string().contains("only accepts tokens from"), "{denied}");
+    let platform_key = Credentials::open(cluster.data(), "core", None).unwrap();
+    let url = format!("{}/v1/customers/li", cluster.platform().unwrap().gateways[0].url);
+    let request =
+        platform_key.http_client().unwrap().build().unwrap().get(url).bearer_auth(platform_key.token());
+    assert_eq!(request.send().await.unwrap().status(), 401);
     let li = text(&cluster.data().with_file_name("li.pem"));
     expect(&cluster, 0, &["operator", "create", "li", "--out", &li]).await;
     let refused = expect_said(&cluster, 3, &["drill", "region-loss", "chengdu"]).await;

@@ -41,6 +41,8 @@ pub(crate) const CALLS: &[(&str, &str, Action)] = &[
     ("POST", "/v1/agents/{dc}/report", Action::AgentsReport),
     ("POST", "/v1/gateways/{dc}/report", Action::GatewaysReport),
     ("POST", "/v1/identities", Action::IdentitiesCertify),
+    ("GET", "/v1/jwks", Action::DescriptionRead),
+    ("POST", "/v1/applications/{name}/tokens", Action::AppTokensIssue),
     ("GET", "/v1/tokens", Action::TokensRead),
     ("POST", "/v1/tokens", Action::TokensWrite),
     ("DELETE", "/v1/tokens/{id}", Action::TokensWrite),

@@ -5,7 +5,7 @@
 //! its answer is kept for so long that a unit is read for a small share of the time, however many people look.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, LazyLock, Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use axum::body::Body;
@@ -13,14 +13,15 @@ use axum::extract::{Path, Query, State};
 use axum::http::{HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
-use dujiang_identity::plain_http_client;
+use dujiang_identity::{client_of_site, read_token_file};
 use dujiang_routing::AccountNumber;
-use dujiang_types::{Code, Problem};
+use dujiang_types::auth::AppTokenRequest;
+use dujiang_types::{AppId, Code, Problem};
 use jiff::civil::Date;
 use serde::Deserialize;
 
-use super::App;
 use super::operations::{unit_of, unit_record};
+use super::{App, app_tokens};
 use crate::error::{ApiError, ApiResult, chain};
 use crate::state::Shared;
 
@@ -37,9 +38,6 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub(super) const TIME_MAX: Duration = TIMEOUT.saturating_add(Duration::from_secs(10));
 /// An answer is kept so many times as long as it took: the same is read for a twentieth of the time at most.
 const KEPT_TIMES: u32 = 20;
-
-static CUSTOMER: LazyLock<Result<reqwest::Client, reqwest::Error>> =
-    LazyLock::new(|| plain_http_client().connect_timeout(CONNECT_TIMEOUT).timeout(TIMEOUT).build());
 
 /// What was asked of units a short while ago, by the path it was asked with.
 #[derive(Debug, Default)]
@@ -113,19 +111,19 @@ pub(super) async fn read(
     let account = record.spec.slots.first().and_then(|slots| AccountNumber::new(slots.first, 0));
     let account = account.ok_or_else(|| ApiError::new(Code::NotFound, format!("{name} has no customers")))?;
     let day = day.map(|day| format!("?day={day}")).unwrap_or_default();
-    tell(&app.shared, &format!("/v1/accounts/{account}/{report}{day}")).await
+    tell(&app.shared, &record.spec.application, &format!("/v1/accounts/{account}/{report}{day}")).await
 }
 
 /// Tells what is known, or asks.
-async fn tell(shared: &Shared, path: &str) -> ApiResult<Response> {
+async fn tell(shared: &Shared, application: &AppId, path: &str) -> ApiResult<Response> {
     let asked = Instant::now();
-    let question = shared.books.question(path);
+    let question = shared.books.question(&format!("{application}{path}"));
     let mut last = question.lock().await;
     let known = if let Some(known) = last.take().filter(|known| known.is_for(asked)) {
         last.insert(known)
     } else {
         let began = Instant::now();
-        let answer = ask(shared, path).await.map_err(|ApiError(problem)| problem);
+        let answer = ask(shared, application, path).await.map_err(|ApiError(problem)| problem);
         last.insert(Known { answer, at: Instant::now(), took: began.elapsed() })
     };
     let Answer { status, kind, body } = known.answer.clone().map_err(ApiError)?;
@@ -135,16 +133,48 @@ async fn tell(shared: &Shared, path: &str) -> ApiResult<Response> {
     Ok(response)
 }
 
+/// A read-only access token for ledger reports. It is never returned to the caller.
+async fn report_token(shared: &Shared, application: &AppId) -> ApiResult<String> {
+    let auth = shared.records().applications.get(application).and_then(|record| record.spec.auth.clone());
+    let Some(auth) = auth else {
+        let request = AppTokenRequest::new(
+            "dujiang-reports",
+            &["ledger:read"],
+            &[("principal_type", "channel"), ("member", "0000")],
+        );
+        return app_tokens::issue(shared, application, &request);
+    };
+    let unavailable = |cause: String| {
+        ApiError::new(Code::UnitUnavailable, format!("spec.auth.report_token_file of {application}: {cause}"))
+    };
+    let file =
+        auth.report_token_file.ok_or_else(|| unavailable("set it to read ledger reports".to_owned()))?;
+    let token = tokio::task::spawn_blocking(move || read_token_file(file.as_ref())).await;
+    token.map_err(|error| unavailable(chain(&error)))?.map_err(|error| unavailable(chain(&error)))
+}
+
 /// Has the first gateway answer that takes the question, the own data center's first.
-async fn ask(shared: &Shared, path: &str) -> ApiResult<Answer> {
-    let client = CUSTOMER.as_ref().map_err(|error| ApiError::new(Code::Internal, chain(error)))?;
+async fn ask(shared: &Shared, application: &AppId, path: &str) -> ApiResult<Answer> {
+    let token = report_token(shared, application).await?;
+    let client = client_of_site(shared.trust.authority.certificate());
+    let client = client.map_err(|error| ApiError::new(Code::Internal, chain(&error)))?;
+    let client = client.https_only(false).connect_timeout(CONNECT_TIMEOUT).timeout(TIMEOUT).build();
+    let client = client.map_err(|error| ApiError::new(Code::Internal, chain(&error)))?;
     let unavailable = |error: reqwest::Error| ApiError::new(Code::UnitUnavailable, chain(&error));
     let records = shared.records();
     let own = shared.trust.identity.name().dc();
     let mut sites: Vec<_> = records.datacenters.iter().collect();
     sites.sort_by_key(|(dc, _)| Some(*dc) != own);
     for (dc, site) in sites {
-        match client.get(format!("http://{}{path}", site.spec.gateway_address())).send().await {
+        match client.get(format!("{}{path}", site.spec.gateway_url())).bearer_auth(&token).send().await {
+            // Passed through, these statuses would mean that the caller's own session is invalid.
+            Ok(response) if matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
+                let cause =
+                    response.json::<Problem>().await.map(|problem| problem.detail).unwrap_or_default();
+                let detail =
+                    format!("{application} rejected the report token ({cause}); check its spec.auth");
+                return Err(ApiError::new(Code::UnitUnavailable, detail));
+            }
             Ok(answer) => {
                 let (status, kind) = (answer.status(), answer.headers().get(header::CONTENT_TYPE).cloned());
                 return Ok(Answer { status, kind, body: answer.bytes().await.map_err(unavailable)? });

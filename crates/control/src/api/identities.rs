@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use axum::extract::{Extension, State};
 use dujiang_identity::{Name, Peer, Role};
 use dujiang_types::api::{Certificate, CertificatesReply, CertificatesRequest};
+use dujiang_types::dns::DnsSpec;
 use dujiang_types::platform::DataCenterSpec;
 use dujiang_types::{AppId, Code, DcId, Problem};
 
@@ -35,13 +36,23 @@ pub(super) async fn certify(
         let trust = &app.shared.trust;
         let store = name.role() == Role::Store;
         let authority = if store { &trust.store_authority } else { &trust.authority };
-        let signed = authority.sign(&request.request, &name, &addresses);
+        let signed =
+            authority.sign_with_dns_names(&request.request, &name, &addresses, &dns_names(&app, &name));
         let certificate =
             signed.map_err(|error| ApiError::invalid(format!("requests[{number}].request: {error}")))?;
         tracing::info!(%name, by = %peer.name, "an identity is certified");
         certificates.push(Certificate { certificate, authority: authority.certificate().to_owned() });
     }
     Ok(axum::Json(CertificatesReply { certificates }))
+}
+
+/// A gateway also presents its certificate to clients, which connect by the applications' DNS names.
+fn dns_names(app: &App, name: &Name) -> Vec<String> {
+    if name.role() != Role::Gateway {
+        return Vec::new();
+    }
+    let records = app.shared.records();
+    records.applications.values().flat_map(|record| &record.spec.dns).flat_map(DnsSpec::host_names).collect()
 }
 
 /// The addresses the identity may be reached at, if the agent may have it certified at all.

@@ -2,6 +2,7 @@
 
 mod access_tokens;
 mod actions;
+mod app_tokens;
 mod around;
 mod audit;
 mod body;
@@ -128,6 +129,8 @@ fn routes() -> OpenApiRouter<App> {
         .routes(routes!(reports::agent))
         .routes(routes!(reports::gateway))
         .routes(routes!(identities::certify))
+        .routes(routes!(app_tokens::jwks))
+        .routes(routes!(app_tokens::issue_app_token))
         .routes(routes!(tokens::list, tokens::create))
         .routes(routes!(tokens::delete))
         .routes(routes!(tokens::join))

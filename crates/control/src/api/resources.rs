@@ -349,6 +349,7 @@ impl Spec for ApplicationSpec {
     fn starts_something_else(&self, before: Option<&Self>) -> bool {
         before.is_none_or(|before| {
             (&before.program, &before.args, &before.env) != (&self.program, &self.args, &self.env)
+                || before.auth != self.auth
         })
     }
 }
@@ -388,8 +389,8 @@ async fn write<S: Spec>(
         precondition.check(old.as_ref().map(|old| old.revision))?;
         // It runs as the platform's own user, who could read the platform's authority.
         if !caller.is_on_host() && spec.starts_something_else(old.as_ref().map(|old| &old.spec)) {
-            let detail = "which program runs, with which args and env, is said on the platform's host: in its \
-                manifest, or with an operator's certificate";
+            let detail = "changing spec.program, spec.args, spec.env or spec.auth requires an operator certificate; \
+                use one, or edit the platform manifest";
             return Err(ApiError::new(Code::Forbidden, detail));
         }
         let records = Records::of(&resources.store().list("").await?);

@@ -1,7 +1,6 @@
 //! Where people work in a browser: the console, and the same API as for certificates, asked by who has signed in.
 
 pub(crate) mod browsers;
-pub(crate) mod certificate;
 pub(crate) mod factors;
 pub(crate) mod forward;
 mod id_token;

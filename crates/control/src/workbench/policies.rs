@@ -106,6 +106,12 @@ impl InForce {
         known.0.as_ref().map(|(spec, _)| spec.clone()).unwrap_or_default()
     }
 
+    /// The manifest's `production` flag, or the reason why it is unknown.
+    pub(crate) fn is_production(&self) -> Result<bool, String> {
+        let known = self.known.lock().unwrap_or_else(PoisonError::into_inner);
+        known.0.as_ref().map(|(spec, _)| spec.production).map_err(Clone::clone)
+    }
+
     fn look(&self) {
         let own = read(&self.file);
         if self.known.lock().unwrap_or_else(PoisonError::into_inner).0 != own {

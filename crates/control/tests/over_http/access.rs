@@ -135,6 +135,7 @@ async fn nobody_says_in_a_session_which_program_the_platform_starts() {
     for (field, value) in [
         ("program", json!("/bin/sh")),
         ("args", json!(["--identity", "/etc/shadow"])),
+        ("auth", json!({"issuer": "http://127.0.0.1:1", "audience": "bank"})),
         ("env", json!({"LD_PRELOAD": "/tmp/mine.so"})),
     ] {
         let changed = with(field, value);

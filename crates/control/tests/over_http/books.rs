@@ -26,6 +26,7 @@ async fn with_gateways() -> (Plane, Vec<TcpListener>) {
         let listener = TcpListener::bind((format!("127.0.{number}.1"), 0)).await.unwrap();
         let mut site = data_center(number);
         site["spec"]["gateway"]["port"] = listener.local_addr().unwrap().port().into();
+        site["spec"]["gateway"]["plain_http"] = true.into();
         plane.put(&format!("/v1/datacenters/{name}"), &site).await;
         listeners.push(listener);
     }

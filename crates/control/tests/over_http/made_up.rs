@@ -49,6 +49,7 @@ async fn something_of_everything(plane: &mut Plane) -> Vec<(&'static str, Value)
     let pid = std::process::id();
     let mut a = data_center(11);
     a["spec"]["network"] = format!("127.{}.{}.0/24", 92 + pid / 128 % 8, pid % 128).into();
+    a["spec"]["gateway"]["plain_http"] = true.into();
     for (name, site) in [("a", a), ("b", data_center(12)), ("c", data_center(13))] {
         plane.put(&format!("/v1/datacenters/{name}"), &site).await;
     }

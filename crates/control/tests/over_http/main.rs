@@ -4,6 +4,7 @@
 
 mod access;
 mod access_tokens;
+mod app_tokens;
 mod audit;
 mod books;
 mod browser;

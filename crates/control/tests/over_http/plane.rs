@@ -142,6 +142,9 @@ impl Plane {
             identity: self.ca.identity("control"),
             authority,
             store_authority,
+            token_issuer: Arc::new(
+                dujiang_identity::TokenIssuer::generate("urn:dujiang:test".to_owned()).unwrap(),
+            ),
             secret,
             provider: self.provider.clone(),
             policies: self.policies.clone(),

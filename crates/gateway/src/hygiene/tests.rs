@@ -21,7 +21,7 @@ fn trace(parts: &request::Parts) -> Trace {
 }
 
 fn client() -> From {
-    From::Client { address: "10.0.0.9".parse().unwrap(), text: "10.0.0.9".to_owned() }
+    From::Client { address: "10.0.0.9".to_owned(), is_external: true }
 }
 
 const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00";
@@ -54,7 +54,7 @@ fn a_request_is_written_anew() {
     );
     let expected = format!(
         "POST /v1/x?y=z HTTP/1.1\r\nhost: bank\r\nidempotency-key: k\r\ntraceparent: {TRACE}\r\n\
-         x-forwarded-for: 1.2.3.4, 10.0.0.9\r\nforwarded: for=1.2.3.4, for=10.0.0.9\r\n"
+         x-forwarded-for: 10.0.0.9\r\n"
     );
     assert_eq!(written(&parts, &client()), expected);
 }

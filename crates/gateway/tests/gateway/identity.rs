@@ -83,7 +83,7 @@ async fn an_application_is_a_client_of_its_gateway_whatever_it_says_of_itself() 
     assert_eq!(answer.status, 200, "{}", answer.text());
     let seen = there.last();
     assert_eq!((seen.header("dujiang-unit"), seen.header("dujiang-epoch")), (Some("unit-1"), Some("1")));
-    assert_eq!(seen.header("x-forwarded-for"), Some("9.9.9.9, 127.0.0.1"));
+    assert_eq!(seen.header("x-forwarded-for"), Some("127.0.0.1"));
     assert_eq!(there.seen().len(), 1);
 }
 

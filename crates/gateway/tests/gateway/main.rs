@@ -2,6 +2,7 @@
 
 #![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
 
+mod client_port;
 mod hold;
 mod http;
 mod hygiene;

@@ -120,7 +120,7 @@ async fn a_unit_at_home_elsewhere_is_reached_through_its_gateway_and_never_furth
         (seen.header("dujiang-unit"), seen.header("dujiang-hop"), &seen.body[..]),
         (Some("unit-1"), None, &b"hello"[..])
     );
-    assert_eq!(seen.header("x-forwarded-for"), Some("9.9.9.9, 127.0.0.1"));
+    assert_eq!(seen.header("x-forwarded-for"), Some("127.0.0.1"));
     assert!(here.seen().is_empty());
 
     // `b` believes that `a` is the home, `a` believes that it is `b`: the request goes there, and no further.

@@ -34,6 +34,7 @@ fn an_isolated_primary_has_stopped_before_the_next_one_begins() {
         // Beside those outside, there are customers within.
         let journal = cluster.data().with_file_name("inside.jsonl");
         let options = Options {
+            credentials: known.credentials(BANK).unwrap(),
             gateways: known.gateways.iter().filter(|gateway| gateway.dc == home).cloned().collect(),
             units: known.unit_slots(BANK).into_iter().filter(|slots| slots.unit == unit).collect(),
             rate: RATE,

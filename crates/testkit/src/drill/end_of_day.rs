@@ -195,7 +195,8 @@ async fn order(platform: &Platform, primary: &Primary, day: Date) -> Result<Opti
     // Any number of the unit names the unit.
     let account = primary.slots.first().and_then(|slots| AccountNumber::new(slots.first, 0));
     let account = account.ok_or_else(|| failed("it owns no accounts".to_owned()))?;
-    let http = dujiang_identity::plain_http_client().timeout(CUT_OFF_TIMEOUT).build();
+    let credentials = platform.credentials(crate::platform::BANK)?;
+    let http = credentials.http_client().map_err(|e| failed(chain(&e)))?.timeout(CUT_OFF_TIMEOUT).build();
     let http = http.map_err(|e| failed(chain(&e)))?;
     let key = Uuid::new_v4().to_string();
     let deadline = Instant::now() + CUT_OFF_TIMEOUT;
@@ -203,10 +204,10 @@ async fn order(platform: &Platform, primary: &Primary, day: Date) -> Result<Opti
     for gateway in platform.gateways.iter().cycle() {
         let url = format!("{}/v1/accounts/{account}/business-day/cut-off", gateway.url);
         let asked = http.post(url).header(HEADER_IDEMPOTENCY_KEY, &key).json(&json!({"day": day}));
-        match asked.send().await {
+        match asked.bearer_auth(credentials.token()).send().await {
             Ok(answer) if answer.status().is_success() => return Ok(None),
             Ok(answer) => match answer.json::<Problem>().await {
-                // Where the bank has officers the cut-off is theirs, and a drill is none of them.
+                // A drill token from an external provider may lack the scope for the cut-off.
                 Ok(problem) if matches!(problem.code, Code::DayRefused | Code::Forbidden) => {
                     return Ok(Some(problem.detail));
                 }

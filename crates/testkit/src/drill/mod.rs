@@ -199,6 +199,7 @@ impl Ground {
         stop.or(wait).await.ok_or(DrillError::Stopped)?.map_err(DrillError::NotReady)?;
         follower.say("opening accounts");
         let load = Load::start(LoadOptions {
+            credentials: platform.credentials(BANK)?,
             gateways: platform.gateways.clone(),
             units: platform.unit_slots(BANK),
             rate: options.rate,

@@ -10,6 +10,7 @@ use dujiang_types::{Code, DcId, Problem, UnitId};
 use jiff::Timestamp;
 use serde_json::Value;
 
+use crate::credentials::Credentials;
 use crate::journal::{Ended, JournalError, JournalWriter, Line, Outcome, Receipt, Sent, is_transient};
 use crate::load::{Gateway, LoadError, Patience, UnitSlots};
 use crate::request::Request;
@@ -27,6 +28,7 @@ const ANSWER_BYTES_MAX: usize = 64 * 1024;
 #[derive(Debug, Clone)]
 pub struct Client {
     http: reqwest::Client,
+    credentials: Credentials,
     /// Replaced as a whole when customers are led elsewhere.
     gateways: Arc<Mutex<Arc<[Gateway]>>>,
     units: Arc<[UnitSlots]>,
@@ -45,6 +47,7 @@ impl Client {
     /// A client of these gateways.
     pub fn new(
         gateways: Vec<Gateway>,
+        credentials: Credentials,
         units: Vec<UnitSlots>,
         journal: Arc<JournalWriter>,
         patience: Patience,
@@ -52,19 +55,26 @@ impl Client {
         if gateways.is_empty() || units.is_empty() {
             return Err(LoadError::Options("at least one gateway and one unit are needed".to_owned()));
         }
-        let http = dujiang_identity::plain_http_client()
+        let http = credentials
+            .http_client()?
             .connect_timeout(CONNECT_TIMEOUT)
             .timeout(patience.answer)
             .redirect(reqwest::redirect::Policy::none())
             .build()
             .map_err(LoadError::Http)?;
         let gateways = Arc::new(Mutex::new(gateways.into()));
-        Ok(Self { http, gateways, units: units.into(), journal, patience })
+        Ok(Self { http, credentials, gateways, units: units.into(), journal, patience })
     }
 
     /// The same for customers who reach these gateways; its connections are made by whoever uses it first.
     pub fn elsewhere(&self, gateways: Vec<Gateway>, patience: Patience) -> Result<Self, LoadError> {
-        Self::new(gateways, self.units.to_vec(), Arc::clone(&self.journal), patience)
+        Self::new(
+            gateways,
+            self.credentials.clone(),
+            self.units.to_vec(),
+            Arc::clone(&self.journal),
+            patience,
+        )
     }
 
     /// Sends to these gateways from now on.
@@ -163,7 +173,7 @@ impl Client {
         if let Some(body) = request.body() {
             builder = builder.json(&body);
         }
-        let mut response = builder.send().await?;
+        let mut response = builder.bearer_auth(self.credentials.token()).send().await?;
         let status = response.status();
         let replayed = response.headers().contains_key(HEADER_IDEMPOTENCY_REPLAYED);
         let mut body = Vec::new();

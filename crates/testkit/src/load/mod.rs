@@ -16,6 +16,7 @@ use std::time::Duration;
 use dujiang_types::{DcId, SlotRange, UnitId};
 use serde::{Deserialize, Serialize};
 
+use crate::credentials::Credentials;
 use crate::journal::{JournalError, Outcome};
 use crate::request::Request;
 
@@ -28,7 +29,7 @@ pub use summary::{Summary, UnitSummary, is_failed_request};
 pub struct Gateway {
     /// Its data center.
     pub dc: DcId,
-    /// `http://host:port`.
+    /// Base URL, such as `https://host:port`.
     pub url: String,
 }
 
@@ -118,6 +119,8 @@ impl Mix {
 pub struct Options {
     /// Gateways; clients are spread over them.
     pub gateways: Vec<Gateway>,
+    /// CA certificate and access token.
+    pub credentials: Credentials,
     /// Units and their slots; accounts are spread over them.
     pub units: Vec<UnitSlots>,
     /// Operations started per second.
@@ -165,6 +168,9 @@ pub enum LoadError {
     /// The journal cannot be written; without it nothing may be sent.
     #[error(transparent)]
     Journal(#[from] JournalError),
+    /// The CA certificate or the access token is unavailable.
+    #[error("cannot load the client credentials")]
+    Credentials(#[from] dujiang_identity::Error),
     /// The HTTP client cannot be set up.
     #[error("cannot set up the HTTP client")]
     Http(#[source] reqwest::Error),

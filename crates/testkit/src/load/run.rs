@@ -168,7 +168,13 @@ impl Begun {
         let run = Uuid::new_v4().simple().to_string()[..RUN_DIGITS].to_owned();
         let journal = Arc::new(JournalWriter::open(&options.journal, &run, options.seed)?);
         let (gateways, units) = (options.gateways.clone(), options.units.clone());
-        let client = Client::new(gateways, units, Arc::clone(&journal), options.patience)?;
+        let client = Client::new(
+            gateways,
+            options.credentials.clone(),
+            units,
+            Arc::clone(&journal),
+            options.patience,
+        )?;
         Ok(Self { run, journal, client })
     }
 

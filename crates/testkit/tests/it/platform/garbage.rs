@@ -1,14 +1,14 @@
 //! Garbage to every port: a clear answer or a closed connection, bounded memory, and a platform that goes on.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
+use dujiang_testkit::credentials::Credentials;
 use dujiang_testkit::load::Mix;
+use dujiang_testkit::platform::BANK;
 use dujiang_testkit::processes::{self, Kind};
 use dujiang_types::error::PROBLEM_MEDIA_TYPE;
 use futures_util::future::join_all;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 
 use super::ports::{self, Port, Server};
 use super::{RATE, assert_clean, cluster, slow, wrong};
@@ -19,8 +19,9 @@ pub(crate) const ANSWER_TIMEOUT: Duration = Duration::from_secs(90);
 const PSS_KIB_MAX: u64 = 120 * 1024;
 
 /// Bytes that are no HTTP request, or one that must not be taken.
-fn malformed() -> Vec<(&'static str, Vec<u8>)> {
-    let head = "POST /v1/accounts/1/transfers HTTP/1.1\r\nhost: x\r\n";
+fn malformed(token: &str) -> Vec<(&'static str, Vec<u8>)> {
+    let head =
+        format!("POST /v1/accounts/1/transfers HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {token}\r\n");
     let many = "x-many: y\r\n".repeat(20_000);
     vec![
         ("noise", (0..=255).cycle().take(4096).collect()),
@@ -51,8 +52,8 @@ fn wrong_json() -> Vec<String> {
 
 /// Sends bytes and gives back what the server says until it closes. A client that has said all it has to say may
 /// say so by closing its half; a server may take that as its leaving.
-async fn exchange(at: SocketAddr, bytes: &[u8], half_close: bool) -> Vec<u8> {
-    let mut stream = TcpStream::connect(at).await.unwrap();
+async fn exchange(port: &Port, credentials: &Credentials, bytes: &[u8], half_close: bool) -> Vec<u8> {
+    let mut stream = port.connect(credentials).await;
     // A server may close before it has read everything: that is its right.
     let _ = stream.write_all(bytes).await;
     if half_close {
@@ -60,7 +61,7 @@ async fn exchange(at: SocketAddr, bytes: &[u8], half_close: bool) -> Vec<u8> {
     }
     let mut answer = Vec::new();
     let read = tokio::time::timeout(ANSWER_TIMEOUT, stream.read_to_end(&mut answer)).await;
-    assert!(read.is_ok(), "{at} neither answers nor closes");
+    assert!(read.is_ok(), "{port:?} neither answers nor closes");
     answer
 }
 
@@ -79,20 +80,23 @@ pub(crate) fn assert_refused(port: &Port, what: &str, answer: &[u8]) {
     assert!(bare || head.contains(PROBLEM_MEDIA_TYPE), "{port:?} answers {what} without a problem: {text}");
 }
 
-async fn malformed_bytes(ports: &[Port]) {
-    for (what, bytes) in malformed() {
-        let answers = join_all(ports.iter().map(|port| exchange(port.at, &bytes, true))).await;
+async fn malformed_bytes(ports: &[Port], credentials: &Credentials) {
+    for (what, bytes) in malformed(&credentials.token()) {
+        let answers = join_all(ports.iter().map(|port| exchange(port, credentials, &bytes, true))).await;
         for (port, answer) in ports.iter().zip(answers) {
             assert_refused(port, what, &answer);
         }
     }
 }
 
-async fn malformed_documents(ports: &[Port]) {
+async fn malformed_documents(ports: &[Port], credentials: &Credentials) {
     for document in wrong_json() {
         for port in ports.iter().filter(|port| port.is_http()) {
-            let request = format!("{}connection: close\r\n\r\n{document}", slow::head(port, document.len()));
-            let answer = exchange(port.at, request.as_bytes(), false).await;
+            let request = format!(
+                "{}connection: close\r\n\r\n{document}",
+                slow::head(port, document.len(), credentials)
+            );
+            let answer = exchange(port, credentials, request.as_bytes(), false).await;
             assert!(!answer.is_empty(), "{port:?} does not answer to {document:.20}");
             assert_refused(port, &document, &answer);
         }
@@ -100,10 +104,13 @@ async fn malformed_documents(ports: &[Port]) {
 }
 
 /// Everybody else is served.
-async fn serves(ports: &[Port]) {
+async fn serves(ports: &[Port], credentials: &Credentials) {
     for gateway in ports.iter().filter(|port| port.server == Server::Gateway) {
-        let request = b"GET /v1/customers/nobody HTTP/1.1\r\nhost: x\r\nconnection: close\r\n\r\n";
-        let answer = exchange(gateway.at, request, false).await;
+        let request = format!(
+            "GET /v1/customers/nobody HTTP/1.1\r\nhost: x\r\nauthorization: Bearer {}\r\nconnection: close\r\n\r\n",
+            credentials.token()
+        );
+        let answer = exchange(gateway, credentials, request.as_bytes(), false).await;
         let text = String::from_utf8_lossy(&answer);
         assert!(text.starts_with("HTTP/1.1 404") && text.contains("customer.not_found"), "{text}");
     }
@@ -113,14 +120,15 @@ async fn serves(ports: &[Port]) {
 async fn garbage_is_refused_everywhere_and_nothing_is_lost() {
     let cluster = cluster().await;
     let load = cluster.load(RATE, Mix::default(), 9).await.unwrap();
+    let credentials = cluster.platform().unwrap().credentials(BANK).unwrap();
     let ports = ports::of(&cluster);
-    let slow = slow::open(&ports).await;
-    serves(&ports).await;
-    malformed_bytes(&ports).await;
-    malformed_documents(&ports).await;
+    let slow = slow::open(&ports, &credentials).await;
+    serves(&ports, &credentials).await;
+    malformed_bytes(&ports, &credentials).await;
+    malformed_documents(&ports, &credentials).await;
     wrong::requests(&cluster, &load).await;
     slow::shown_out(slow).await;
-    serves(&ports).await;
+    serves(&ports, &credentials).await;
     for kind in [Kind::Control, Kind::Agent, Kind::Guard, Kind::Gateway, Kind::Application] {
         for process in cluster.processes(&kind, None).unwrap() {
             let pss = process.pss_kib().unwrap();

@@ -1,6 +1,7 @@
 //! Whole platforms of real processes: three data centers, three units, PostgreSQL, gateways and the bank.
 
 mod alone;
+mod authentication;
 mod drills;
 mod figures;
 mod garbage;

@@ -6,7 +6,14 @@ use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::time::{Duration, Instant};
 
 use dujiang_testkit::cluster::{Cluster, PATIENCE};
+use dujiang_testkit::credentials::Credentials;
 use dujiang_testkit::processes::{self, Kind};
+use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
+use tokio_util::either::Either;
+
+/// A connection without or with TLS.
+pub(crate) type Stream = Either<TcpStream, TlsStream<TcpStream>>;
 
 /// What answers at a port.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -82,6 +89,15 @@ pub(crate) struct Port {
 }
 
 impl Port {
+    /// Connects without a client certificate: with TLS to a gateway's client port, otherwise with plain TCP.
+    pub(crate) async fn connect(&self, credentials: &Credentials) -> Stream {
+        let stream = TcpStream::connect(self.at).await.unwrap();
+        if self.server != Server::Gateway {
+            return Either::Left(stream);
+        }
+        Either::Right(credentials.connector().unwrap().connect(self.at.ip(), stream).await.unwrap())
+    }
+
     /// True if it speaks HTTP to everybody. Others do so only with those who show an identity; what they make of
     /// garbage then is tested with their crates.
     pub(crate) fn is_http(&self) -> bool {

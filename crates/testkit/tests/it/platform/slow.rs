@@ -1,13 +1,13 @@
 //! Clients that never finish what they have begun to say.
 
+use dujiang_testkit::credentials::Credentials;
 use dujiang_types::api::{HEADER_EPOCH, HEADER_IDEMPOTENCY_KEY, HEADER_UNIT};
 use futures_util::future::join_all;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 use super::garbage::{ANSWER_TIMEOUT, assert_refused};
-use super::ports::{Port, Server};
+use super::ports::{Port, Server, Stream};
 
 /// Clients of each kind for each port.
 const CLIENTS: usize = 16;
@@ -25,13 +25,13 @@ enum Stops {
 pub(crate) struct Slow {
     port: Port,
     stops: Stops,
-    stream: TcpStream,
+    stream: Stream,
 }
 
 impl Slow {
-    async fn open(port: Port, stops: Stops, number: usize) -> Self {
-        let mut stream = TcpStream::connect(port.at).await.unwrap();
-        let head = head(&port, LENGTH);
+    async fn open(port: Port, stops: Stops, number: usize, credentials: &Credentials) -> Self {
+        let mut stream = port.connect(credentials).await;
+        let head = head(&port, LENGTH, credentials);
         let said = match stops {
             Stops::InHead => head[..head.len() - 2 - 5 * number].to_owned(),
             Stops::InBody => format!("{head}\r\n{}", &"{\"name\": \"slow\"}"[..number]),
@@ -57,23 +57,24 @@ impl Slow {
 }
 
 /// The head of a request with a body that the server would take, without the empty line at its end.
-pub(crate) fn head(port: &Port, length: usize) -> String {
+pub(crate) fn head(port: &Port, length: usize, credentials: &Credentials) -> String {
     let line = match port.server {
-        Server::Workbench => "POST /v1/session",
-        _ => "PUT /v1/customers/slow",
+        Server::Workbench => "POST /v1/session HTTP/1.1".to_owned(),
+        _ => format!("PUT /v1/customers/slow HTTP/1.1\r\nauthorization: Bearer {}", credentials.token()),
     };
     format!(
-        "{line} HTTP/1.1\r\nhost: x\r\n{HEADER_UNIT}: unit-1\r\n{HEADER_EPOCH}: 1\r\n\
+        "{line}\r\nhost: x\r\n{HEADER_UNIT}: unit-1\r\n{HEADER_EPOCH}: 1\r\n\
          {HEADER_IDEMPOTENCY_KEY}: slow\r\ncontent-type: application/json\r\ncontent-length: {length}\r\n"
     )
 }
 
 /// Clients of every kind at every port that speaks HTTP.
-pub(crate) async fn open(ports: &[Port]) -> Vec<Slow> {
+pub(crate) async fn open(ports: &[Port], credentials: &Credentials) -> Vec<Slow> {
     let kinds = [Stops::InHead, Stops::InBody];
     let http = ports.iter().filter(|port| port.is_http());
     let each = http.flat_map(|port| kinds.map(|stops| (*port, stops)));
-    let clients = each.flat_map(|(port, stops)| (0..CLIENTS).map(move |n| Slow::open(port, stops, n)));
+    let clients =
+        each.flat_map(|(port, stops)| (0..CLIENTS).map(move |n| Slow::open(port, stops, n, credentials)));
     join_all(clients).await
 }
 

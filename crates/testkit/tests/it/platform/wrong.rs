@@ -3,10 +3,12 @@
 use dujiang_testkit::cluster::Cluster;
 use dujiang_testkit::journal::{Journal, Outcome};
 use dujiang_testkit::load::Load;
+use dujiang_testkit::platform::BANK;
 use dujiang_testkit::request::Request;
 use dujiang_types::Problem;
 use dujiang_types::api::HEADER_IDEMPOTENCY_KEY;
 use dujiang_types::error::PROBLEM_MEDIA_TYPE;
+use reqwest::header::AUTHORIZATION;
 use reqwest::{Client, Response};
 
 use super::garbage::ANSWER_TIMEOUT;
@@ -63,7 +65,15 @@ pub(crate) async fn requests(cluster: &Cluster, load: &Load) {
     let accounts = accounts(cluster, load);
     let (from, to) = (&accounts[0], &accounts[1]);
     let good = payment(to, "1", "CNY");
-    let http = dujiang_identity::plain_http_client().timeout(ANSWER_TIMEOUT).build().unwrap();
+    let credentials = cluster.platform().unwrap().credentials(BANK).unwrap();
+    let bearer = (AUTHORIZATION, format!("Bearer {}", credentials.token()).parse().unwrap());
+    let http = credentials
+        .http_client()
+        .unwrap()
+        .default_headers([bearer].into_iter().collect())
+        .timeout(ANSWER_TIMEOUT)
+        .build()
+        .unwrap();
     let mut misjudged = Vec::new();
     for gateway in &cluster.platform().unwrap().gateways {
         for (number, wrong) in payments(from, to).into_iter().enumerate() {
