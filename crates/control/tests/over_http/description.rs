@@ -38,7 +38,7 @@ async fn every_operation_described_is_served() {
             }
         }
     }
-    assert_eq!(operations, 65);
+    assert_eq!(operations, 68);
 }
 
 #[tokio::test]
