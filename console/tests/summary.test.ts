@@ -62,6 +62,19 @@ test('a bank without trouble has no notices, and trouble comes worst first', () 
   ]);
 });
 
+test('drift, replica errors and recent unverified intervals are notices', () => {
+  const view = unit('unit-1', 'chengdu-1');
+  const status = bank(view);
+  const drift = [{ setting: 'fsync', source: 'ALTER SYSTEM', at: status.at, count: 1 }];
+  Object.assign(view.replicas['chengdu-1']!.report!, { error: 'promote failed', drift });
+  const interval = { dc: 'chengdu-1', since: null, reason: 'overridden' };
+  view.unit.status.unverified = [
+    { ...interval, epoch: 1, until: '1960-01-01T00:00:00Z' },
+    { ...interval, epoch: 2, until: status.at },
+  ];
+  expect(notices(status, {}).map(({ detail }) => detail)).toEqual(['epoch 2: overridden', 'promote failed', 'ALTER SYSTEM']);
+});
+
 test('a change of home is news for a while', () => {
   const [before, after] = [bank(unit('unit-1', 'chengdu-1')), bank(unit('unit-1', 'chengdu-2'))];
   expect(changesOfHome(null, before, [])).toEqual([]);

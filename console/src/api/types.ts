@@ -62,6 +62,7 @@ export type Unit = Resource<
     claims: { epoch: number; primary: string; set: SyncSet }[];
     operation?: string;
     last_failover?: { at: string; from: string; in_a_row: number };
+    unverified?: { dc: string; epoch: number; since: string | null; until: string | null; reason: string }[];
     reason: string;
     since: string;
   }
@@ -98,6 +99,8 @@ export interface ReplicaView {
     position: { timeline: number; flushed: string } | null;
     replayed: string | null;
     note: string;
+    error?: string;
+    drift?: { setting: string; source: string; at: string; count: number }[];
   } | null;
   lag_bytes: number | null;
 }

@@ -7,6 +7,9 @@ export interface Notice {
   about:
     | { name: 'degraded' | 'operators'; units: string[] }
     | { name: 'failovers'; unit: string; count: number }
+    | { name: 'unverified'; unit: string; dc: string; epoch: number; since: string | null }
+    | { name: 'replicaError'; unit: string; dc: string }
+    | { name: 'drift'; unit: string; dc: string; setting: string }
     | { name: 'agent' | 'gateway'; dc: string; ageMs: number | null }
     | { name: 'instance'; dc: string; instance: string }
     | { name: 'approval'; operation: string; askedBy: string }
@@ -15,6 +18,9 @@ export interface Notice {
     | { name: 'unreadable'; key: string };
   detail: string;
 }
+
+/** How long an unverified interval is listed after its end, as in `dujiang status`. */
+const INTERVAL_SHOWN_MS = 24 * 3_600_000;
 
 export function notices(status: Status, operations: Record<string, Operation>): Notice[] {
   const found: Notice[] = [];
@@ -45,6 +51,14 @@ export function notices(status: Status, operations: Record<string, Operation>): 
   for (const [unit, view] of Object.entries(status.units)) {
     const last = view.unit.status.last_failover;
     if (last && last.in_a_row > 1) note('bad', { name: 'failovers', unit, count: last.in_a_row });
+    for (const { dc, epoch, since, until, reason } of view.unit.status.unverified ?? []) {
+      const shown = until === null || Date.parse(status.at) - Date.parse(until) < INTERVAL_SHOWN_MS;
+      if (shown) note('bad', { name: 'unverified', unit, dc, epoch, since }, `epoch ${epoch}: ${reason}`);
+    }
+    for (const [dc, { report }] of Object.entries(view.replicas)) {
+      if (report?.error) note('bad', { name: 'replicaError', unit, dc }, report.error);
+      for (const { setting, source } of report?.drift ?? []) note('bad', { name: 'drift', unit, dc, setting }, source);
+    }
   }
   for (const { name, spec, status: state } of Object.values(operations)) {
     if (state.state === 'awaiting') note('busy', { name: 'approval', operation: name, askedBy: spec.asked_by });

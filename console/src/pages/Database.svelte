@@ -42,6 +42,7 @@
       <p><Mark tone={toneOfDatabase({ view, dc })}>{t().replicas[replicaWord(replica)]}</Mark></p>
       <p class="muted">{dc === home ? t().databases.primary : t().databases.replica(home)}</p>
       {#if replica.report?.note}<p class="muted" lang="en">{replica.report.note}</p>{/if}
+      {#if replica.report?.error}<p lang="en"><Mark tone="bad">{replica.report.error}</Mark></p>{/if}
     </div>
     {#if dc !== home}
       <div class="orders">

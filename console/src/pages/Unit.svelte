@@ -65,7 +65,7 @@
   <dl class="facts">
     <div><dt>{t().units.epoch}</dt><dd>{unit.status.epoch}</dd></div>
     <div><dt>{t().units.state}</dt><dd>{t().since(moment(unit.status.since))}</dd></div>
-    <div><dt>{t().units.durability}</dt><dd>{t().durability[unit.spec.durability]}</dd></div>
+    <div><dt>{t().units.durability}</dt><dd>{t().durability[view.exposure.durability.kept === 'Unknown' ? 'unknown' : unit.spec.durability]}</dd></div>
     <div><dt>{t().units.application}</dt><dd><a href={pathTo.application(unit.spec.application)}>{unit.spec.application}</a></dd></div>
     <div><dt>{t().units.slots}</dt><dd>{unit.spec.slots.join(', ')}</dd></div>
   </dl>

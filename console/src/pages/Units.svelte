@@ -72,6 +72,8 @@
           <td class="nowrap">
             {#if isDegraded(view)}
               <Mark tone="busy">{t().durability.degraded}</Mark>
+            {:else if exposure.durability.kept === 'Unknown'}
+              <Mark tone="busy">{t().durability.unknown}</Mark>
             {:else}
               {t().durability[unit.spec.durability]}
             {/if}

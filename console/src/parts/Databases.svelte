@@ -53,7 +53,7 @@
             <code>{replica.report.position.timeline}@{replica.report.position.flushed}</code>
           {/if}
         </td>
-        <td class="muted" lang="en">{replica?.report?.note}</td>
+        <td class="muted" lang="en">{replica?.report?.error ?? replica?.report?.note}</td>
       {/snippet}
     </Rows>
   </table>

@@ -144,6 +144,12 @@ const few = (units: string[]) => (units.length === 1 ? (units[0] ?? '') : `${uni
 
 function notice(about: Notice['about']): string {
   switch (about.name) {
+    case 'unverified':
+      return `Unknown whether all commits of ${about.unit} in ${about.dc} were replicated`;
+    case 'replicaError':
+      return `The database of ${about.unit} in ${about.dc} reports an error`;
+    case 'drift':
+      return `Configuration drift: ${about.setting} of ${about.unit} was overridden in ${about.dc}`;
     case 'degraded':
       return `Durability of ${few(about.units)} is degraded`;
     case 'operators':
@@ -354,7 +360,7 @@ export const en = {
     slots: 'Slots',
     history: 'History',
   },
-  durability: { zero: 'zero loss', bounded: 'bounded', degraded: 'degraded' },
+  durability: { zero: 'zero loss', bounded: 'bounded', degraded: 'degraded', unknown: 'unknown' },
   replicas: {
     unknown: 'not heard',
     init: 'is being made',

@@ -136,6 +136,12 @@ export const zh: Dictionary = {
   },
   notice(about) {
     switch (about.name) {
+      case 'unverified':
+        return `无法确认 ${about.unit} 在 ${about.dc} 的提交是否已全部复制`;
+      case 'replicaError':
+        return `${about.unit} 在 ${about.dc} 的数据库报错`;
+      case 'drift':
+        return `配置漂移：${about.unit} 在 ${about.dc} 的 ${about.setting} 曾被改动`;
       case 'degraded':
         return `${few(about.units)}的持久性已降级`;
       case 'operators':
@@ -330,7 +336,7 @@ export const zh: Dictionary = {
     slots: '槽位',
     history: '历史',
   },
-  durability: { zero: '零丢失', bounded: '有限丢失', degraded: '已降级' },
+  durability: { zero: '零丢失', bounded: '有限丢失', degraded: '已降级', unknown: '未知' },
   replicas: {
     unknown: '没有消息',
     init: '正在创建',

@@ -5,10 +5,13 @@ use dujiang_control::status::UnitView;
 use dujiang_types::Tri;
 use dujiang_types::exposure::Behind;
 use dujiang_types::unit::{Durability, Phase};
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 
 use crate::table::{Cell, Table, Tone};
 use crate::view;
+
+/// How long status lists an unverified interval after its end. `unit losses` lists it without a time limit.
+const INTERVAL_SHOWN: SignedDuration = SignedDuration::from_hours(24);
 
 /// Kept or degraded, and for how long.
 pub fn durability(view: &UnitView, now: Timestamp) -> Cell {
@@ -16,7 +19,7 @@ pub fn durability(view: &UnitView, now: Timestamp) -> Cell {
     let age = durability.since.map(|since| format!(" {}", age(now, since))).unwrap_or_default();
     match durability.kept {
         Tri::True => Cell::new("kept", Tone::Good),
-        Tri::Unknown => Cell::new("-", Tone::Busy),
+        Tri::Unknown => Cell::new("unknown", Tone::Busy),
         Tri::False if view.unit.spec.durability == Durability::Bounded => Cell::new("bounded", Tone::Busy),
         Tri::False => Cell::new(format!("degraded{age}"), Tone::Bad),
     }
@@ -31,6 +34,34 @@ pub fn degraded(status: &Status) -> impl Iterator<Item = String> {
             view.exposure.durability.since.map(|since| format!(" since {since:.0}")).unwrap_or_default();
         format!("durability of {} is degraded{since}: {}", view.unit.name, view.exposure.durability.reason)
     })
+}
+
+/// A line for each unknown durability, recent unverified interval, replica error and configuration drift.
+pub fn problems(status: &Status) -> Vec<String> {
+    let mut lines = Vec::new();
+    for (unit, view) in &status.units {
+        if view.exposure.durability.kept == Tri::Unknown {
+            lines.push(format!("durability of {unit} is unknown: {}", view.exposure.durability.reason));
+        }
+        for interval in &view.unit.status.unverified {
+            if interval.until.is_some_and(|until| status.at.duration_since(until) < INTERVAL_SHOWN) {
+                lines.push(format!(
+                    "data loss in {unit} is unknown: {interval}; run `dujiang unit losses {unit}`"
+                ));
+            }
+        }
+        for (dc, replica) in &view.replicas {
+            let Some(report) = &replica.report else { continue };
+            lines.extend(report.error.iter().map(|error| format!("{unit} in {dc}: {error}")));
+            lines.extend(report.drift.iter().map(|drift| {
+                format!(
+                    "{unit} in {dc}: configuration drift at {:.0}: {} ({})",
+                    drift.at, drift.setting, drift.source
+                )
+            }));
+        }
+    }
+    lines
 }
 
 /// A line for each unit that fails over again and again, and for each whose failover a rule holds back.
@@ -58,6 +89,7 @@ pub fn loss_of_home(view: &UnitView) -> Cell {
     let to = exposure.to.as_ref().map(|to| format!("; {to} takes over")).unwrap_or_default();
     match (exposure.automatic, exposure.at_risk_bytes) {
         (true, Some(0)) => Cell::new(format!("nothing is lost{to}"), Tone::Good),
+        (true, None) => Cell::new(format!("unknown{to}"), Tone::Bad),
         (true, _) => Cell::new(format!("loses up to {}{to}", risk(exposure.at_risk)), Tone::Busy),
         (false, _) => {
             let risk = risk(exposure.at_risk);

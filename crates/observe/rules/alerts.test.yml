@@ -51,6 +51,22 @@ tests:
               runbook_url: docs/runbooks/lease-lost.md
       - { eval_time: 75m, alertname: LeaseLost }
 
+  - name: drift that was scraped once alerts for an hour, even if the agent restarts
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_agent_config_drift_timestamp_seconds{dc="a",unit="u",setting="fsync"}', values: "_x10 590 stale" }
+      - { series: 'dujiang_agent_config_drift_timestamp_seconds{dc="b",unit="u",setting="fsync"}', values: "0x100" }
+    alert_rule_test:
+      - { eval_time: 5m, alertname: ConfigurationDrift }
+      - eval_time: 30m
+        alertname: ConfigurationDrift
+        exp_alerts:
+          - exp_labels: { severity: critical, dc: a, unit: u, setting: fsync }
+            exp_annotations:
+              summary: "fsync of u was overridden in a"
+              runbook_url: docs/runbooks/configuration-drift.md
+      - { eval_time: 75m, alertname: ConfigurationDrift }
+
   - name: a unit that wants no durability is not degraded without it
     interval: 10s
     input_series:

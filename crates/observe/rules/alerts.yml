@@ -100,6 +100,14 @@ groups:
         annotations:
           summary: "{{ $labels.unit }} acknowledges with fewer replicas than it should"
           runbook_url: docs/runbooks/durability-degraded.md
+      # A timestamp, not a rate: the alert also fires for drift that was repaired between two scrapes.
+      - alert: ConfigurationDrift
+        expr: time() - max by (dc, unit, setting) (max_over_time(dujiang_agent_config_drift_timestamp_seconds[1h]) > 0) < 3600
+        for: 0s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.setting }} of {{ $labels.unit }} was overridden in {{ $labels.dc }}"
+          runbook_url: docs/runbooks/configuration-drift.md
       - alert: FailoverNeedsOperator
         expr: |
           max by (unit) (dujiang_control_unit_failover_automatic) == 0

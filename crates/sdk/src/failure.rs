@@ -8,6 +8,10 @@ use tokio_postgres::error::{DbError, Severity, SqlState};
 
 /// Raised by `dujiang.enter`: the request was meant for another epoch, or this database is no primary.
 const SQLSTATE_OTHER_EPOCH: &str = "DJ001";
+/// Raised by the fence: the session's `synchronous_commit` is not `on`.
+const SQLSTATE_ASYNC_SESSION: &str = "DJ002";
+/// Raised by the fence: `synchronous_standby_names` is overridden. The agent reverts that, so a retry can succeed.
+const SQLSTATE_SYNC_OVERRIDDEN: &str = "DJ003";
 /// Seconds after which a retry makes sense: a planned move holds for less, a failover for a few of these.
 const RETRY_AFTER_S: u32 = 1;
 
@@ -109,6 +113,11 @@ impl Failure {
         }
     }
 
+    /// Classifies an error of `dujiang.after_commit`: the commit exists locally and may or may not survive a failover.
+    pub(crate) fn unreplicated(error: tokio_postgres::Error) -> Self {
+        Self::Unknown { why: "the commit is not proven to be replicated", source: Some(error) }
+    }
+
     /// True if it concerns a session that was dead when it was taken from the pool, or a database that went away.
     pub(crate) fn is_broken_connection(&self) -> bool {
         match self {
@@ -169,6 +178,11 @@ fn sort(state: &SqlState) -> Sort {
     if state.code() == SQLSTATE_OTHER_EPOCH {
         return Sort::Moved;
     }
+    if state.code() == SQLSTATE_SYNC_OVERRIDDEN {
+        return Sort::Unavailable(
+            "synchronous_standby_names is overridden; writes resume when it is reverted",
+        );
+    }
     if *state == SqlState::READ_ONLY_SQL_TRANSACTION {
         return Sort::Unavailable("the unit's database here is a standby");
     }
@@ -207,11 +221,14 @@ fn is_shutdown(state: &SqlState) -> bool {
     [SqlState::ADMIN_SHUTDOWN, SqlState::CRASH_SHUTDOWN, SqlState::CANNOT_CONNECT_NOW].contains(state)
 }
 
-/// Errors of class 23 (constraints, the deferred ones too) and 40 (rollback) are raised before the commit record.
+/// Errors of class 23 (constraints, the deferred ones too) and 40 (rollback), and those of
+/// `dujiang.before_commit`, are raised before the commit record.
 fn is_certain_rollback(error: &DbError) -> bool {
     let class = &error.code().code()[..2];
     error.parsed_severity() == Some(Severity::Error)
-        && (class == "23" || class == "40")
+        && (class == "23"
+            || class == "40"
+            || [SQLSTATE_ASYNC_SESSION, SQLSTATE_SYNC_OVERRIDDEN].contains(&error.code().code()))
         && *error.code() != SqlState::T_R_STATEMENT_COMPLETION_UNKNOWN
 }
 
@@ -239,6 +256,7 @@ mod tests {
         let cases = [
             ("DJ001", Some(Code::UnitMoved)),
             ("DJ002", Some(Code::Internal)),
+            ("DJ003", Some(Code::UnitUnavailable)),
             ("25006", Some(Code::UnitUnavailable)),
             ("57P01", Some(Code::UnitUnavailable)),
             ("57P03", Some(Code::UnitUnavailable)),

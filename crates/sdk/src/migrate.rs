@@ -57,7 +57,9 @@ pub(crate) async fn migrate(session: &Session, epoch: Epoch, app: &[Migration]) 
         tracing::info!(component = step.component, version = step.version, "schema step applied");
     }
     let warned = session.warnings();
-    session.batch("COMMIT").await.map_err(Failure::of_commit)?;
+    let (commit, replicated) = session.commit_verified().await;
+    commit.map_err(Failure::of_commit)?;
+    replicated.map_err(Failure::unreplicated)?;
     if session.warnings() != warned {
         return Err(Failure::Unknown { why: "the schema's commit is local only", source: None });
     }

@@ -49,7 +49,8 @@ const KEEPALIVE_RETRIES: u32 = 3;
 /// Statements are planned once per session, maybe when a table has a few rows, and then kept while it grows: a table that
 /// has an index for a statement is not read from end to end.
 const SETTINGS: &str = "-c statement_timeout=5s -c lock_timeout=2s -c idle_in_transaction_session_timeout=10s \
-    -c enable_seqscan=off -c jit=off";
+    -c enable_seqscan=off -c jit=off -c default_transaction_read_only=off \
+    -c default_transaction_isolation=read\\ committed";
 
 /// Sessions to the local replica of one unit. Cheap to clone.
 #[derive(Clone)]

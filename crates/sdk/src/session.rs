@@ -66,6 +66,18 @@ impl Session {
         self.client.batch_execute(sql).await
     }
 
+    /// Commits a write between the fence's two checks, in one round trip. Returns the result of the commit and the
+    /// result of the replication check.
+    ///
+    /// Deferred triggers run first, so they cannot change a setting after it was checked. The second check is a separate
+    /// protocol message because a backend applies a configuration reload only between messages.
+    pub(crate) async fn commit_verified(&self) -> (Result<(), Error>, Result<(), Error>) {
+        tokio::join!(
+            self.batch("SET CONSTRAINTS ALL IMMEDIATE; SELECT dujiang.before_commit(); COMMIT"),
+            self.batch("SELECT dujiang.after_commit()")
+        )
+    }
+
     pub(crate) async fn prepare(&self, sql: &'static str) -> Result<Statement, Error> {
         let known = self.statements.lock().unwrap_or_else(PoisonError::into_inner).get(sql).cloned();
         if let Some(statement) = known {

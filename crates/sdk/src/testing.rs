@@ -180,7 +180,8 @@ impl Postgres {
         let admin = primary.connect("bank").await;
         let password = secret(folder.path()).password(&UnitId::new(unit).unwrap(), "bank");
         let formed = format!(
-            "ALTER ROLE bank PASSWORD '{password}'; INSERT INTO dujiang.fence VALUES (true, '{unit}', 1)"
+            "ALTER ROLE bank PASSWORD '{password}'; INSERT INTO dujiang.fence VALUES (true, '{unit}', 1); \
+             INSERT INTO dujiang.sync_sets VALUES ('', '{{}}', 0)"
         );
         admin.batch_execute(&formed).await.unwrap();
         if let Some(standby) = &mut standby {
@@ -209,6 +210,8 @@ impl Postgres {
     }
 
     async fn require_standby(&self, admin: &Client, names: &str) {
+        let record = "UPDATE dujiang.sync_sets SET names = $1, members = '{b}', need = 1";
+        admin.execute(record, &[&names]).await.unwrap();
         admin
             .batch_execute(&format!("ALTER SYSTEM SET synchronous_standby_names = '{names}'"))
             .await
@@ -264,6 +267,7 @@ impl Postgres {
         let admin = standby.connect("bank").await;
         admin.batch_execute("SELECT pg_promote()").await.unwrap();
         admin.execute("UPDATE dujiang.fence SET epoch = $1", &[&epoch]).await.unwrap();
+        admin.batch_execute("UPDATE dujiang.sync_sets SET names = '', need = 0").await.unwrap();
     }
 
     /// Ends the primary without a checkpoint.

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 use dujiang_types::Epoch;
 use tokio::sync::Notify;
 use tokio_postgres::Row;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::types::ToSql;
 
 use crate::failure::Failure;
@@ -49,6 +50,7 @@ pub(crate) enum Mode {
 /// An open transaction. Dropped without an end it closes its session, and the server rolls back.
 pub struct Transaction {
     session: Option<Pooled>,
+    mode: Mode,
     /// A statement failed, or was abandoned while it ran: COMMIT would roll back and still answer success.
     broken: AtomicBool,
     wake_wanted: AtomicBool,
@@ -130,6 +132,7 @@ impl Transaction {
         took("session", asked);
         let tx = Self {
             session: Some(session),
+            mode,
             broken: AtomicBool::new(false),
             wake_wanted: AtomicBool::new(false),
             wake: Arc::clone(&unit.wake),
@@ -220,7 +223,8 @@ impl Transaction {
     /// Sends the last statements and COMMIT in one round trip.
     ///
     /// Success is only claimed if every statement succeeded, COMMIT succeeded, and the server gave no warning with
-    /// it: a cancelled wait for the sync set is a local commit, reported as success with a warning.
+    /// it: a cancelled wait for the sync set is a local commit, reported as success with a warning. A write must
+    /// also pass the replication check, because an override of the sync set ends the wait without any warning.
     pub(crate) async fn commit(mut self, last: &[Call<'_>]) -> Result<(), Failure> {
         if self.broken.load(Ordering::Acquire) {
             return Err(Failure::internal("a statement failed and its failure was not passed on"));
@@ -228,20 +232,28 @@ impl Transaction {
         let session = self.session()?;
         let statements = session.prepare_all(last).await?;
         let warned_before = session.warnings();
-        let exchange = async { tokio::join!(session.pipeline(&statements, last), session.batch("COMMIT")) };
+        let commit = async {
+            match self.mode {
+                Mode::Read => (session.batch("COMMIT").await, Ok(())),
+                Mode::Write => session.commit_verified().await,
+            }
+        };
+        let exchange = async { tokio::join!(session.pipeline(&statements, last), commit) };
         let begun = Instant::now();
         let ended = tokio::time::timeout(COMMIT_MAX, exchange).await;
         took("commit", begun);
-        let Ok((results, commit)) = ended else {
+        let Ok((results, (commit, replicated))) = ended else {
             return Err(Failure::Unknown {
                 why: "the commit was not confirmed by enough replicas in time",
                 source: None,
             });
         };
         let warned = session.warnings() != warned_before;
-        // A statement that failed turned COMMIT into ROLLBACK.
+        // After a failed statement the server rolls back, or rejects the check that precedes COMMIT.
         if let Some(error) = results.into_iter().find_map(Result::err) {
-            let rolled_back = error.as_db_error().is_some() && commit.is_ok();
+            let aborted =
+                commit.err().is_none_or(|error| error.code() == Some(&SqlState::IN_FAILED_SQL_TRANSACTION));
+            let rolled_back = error.as_db_error().is_some() && aborted;
             let unknown =
                 |error| Failure::Unknown { why: "the connection broke at the commit", source: Some(error) };
             return Err(if rolled_back { Failure::before_commit(error) } else { unknown(error) });
@@ -253,6 +265,7 @@ impl Transaction {
                 source: None,
             });
         }
+        replicated.map_err(Failure::unreplicated)?;
         // The session goes back to the pool.
         self.session = None;
         if self.wake_wanted.load(Ordering::Acquire) {

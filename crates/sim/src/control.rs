@@ -108,6 +108,7 @@ fn record(rng: &mut ChaCha8Rng, unit: usize, options: &Options) -> Unit {
             reason: "a new unit".to_owned(),
             since: Timestamp::UNIX_EPOCH,
             conditions: Vec::new(),
+            unverified: Vec::new(),
         },
     }
 }
@@ -420,6 +421,9 @@ fn with_guesses(
                 replayed: None,
                 promised_ms: 0,
                 note: "not heard, so surely gone".to_owned(),
+                error: None,
+                drift: Vec::new(),
+                unverified: None,
             };
             guesses.insert(dc.clone(), Seen { report, age_ms: 0 });
         }

@@ -234,6 +234,9 @@ pub struct Verdict {
     /// True if it allowed what was decided, false if it spoke against it. `None`: it was not asked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub holds: Option<bool>,
+    /// True if the rule was evaluated and could be neither proven nor refuted; `holds` is then `None`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unknown: bool,
     /// What it looked at, or why it was not asked.
     pub detail: String,
 }

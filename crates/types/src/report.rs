@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::health::ReplicaHealth;
-use crate::unit::SyncSet;
+use crate::unit::{SyncSet, UnverifiedInterval};
 use crate::{DcId, Epoch, Lsn, Position, Revision, UnitId};
 
 /// One agent's view of one unit's replica in its data center.
@@ -34,6 +34,36 @@ pub struct ReplicaReport {
     pub promised_ms: u64,
     /// What the agent is doing or waiting for, in one sentence.
     pub note: String,
+    /// The last failure with its root cause, such as PostgreSQL's error. Cleared when the replica has recovered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// Overrides of protected settings detected within the last hour, one entry per setting.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub drift: Vec<Drift>,
+    /// Set from an override of synchronous replication until the sync set has confirmed a later commit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unverified: Option<UnverifiedInterval>,
+}
+
+impl ReplicaReport {
+    /// The best available explanation of the replica's state: its error, or else its note.
+    pub fn cause(&self) -> &str {
+        self.error.as_deref().unwrap_or(&self.note)
+    }
+}
+
+/// An override of a protected setting or object. The agent reverts it; a failed repair is the replica's `error`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Drift {
+    /// A PostgreSQL parameter, a configuration file, `fence` or `role NAME`.
+    pub setting: String,
+    /// Where the latest override was found, for example `ALTER SYSTEM`.
+    pub source: String,
+    /// When the latest override was detected (wall clock).
+    #[schema(value_type = String, format = DateTime)]
+    pub at: Timestamp,
+    /// Detections since the agent started.
+    pub count: u64,
 }
 
 /// What a replica's data directory holds.

@@ -163,6 +163,36 @@ pub struct LastFailover {
     pub in_a_row: u32,
 }
 
+/// A period in which a primary may have acknowledged commits that no other replica holds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct UnverifiedInterval {
+    /// The primary's data center.
+    pub dc: DcId,
+    /// The primary's epoch.
+    pub epoch: Epoch,
+    /// The last successful verification (wall clock). `None`: the interval covers the whole epoch.
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub since: Option<Timestamp>,
+    /// When another replica replaced the primary. `None`: the primary can still replicate these commits.
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub until: Option<Timestamp>,
+    /// Why replication cannot be proven.
+    pub reason: String,
+}
+
+impl fmt::Display for UnverifiedInterval {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "commits in {} under epoch {}", self.dc, self.epoch)?;
+        if let Some(since) = self.since {
+            write!(f, " from {since:.0}")?;
+        }
+        if let Some(until) = self.until {
+            write!(f, " until {until:.0}")?;
+        }
+        write!(f, " are not proven to be replicated: {}", self.reason)
+    }
+}
+
 /// What is decided about a unit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct UnitStatus {
@@ -197,9 +227,17 @@ pub struct UnitStatus {
     /// Aspects such as `Ready` and `DurabilityKept`.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub conditions: Vec<Condition>,
+    /// The most recent periods whose commits are not proven to be replicated, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unverified: Vec<UnverifiedInterval>,
 }
 
 impl UnitStatus {
+    /// The unverified interval that has not ended, if there is one.
+    pub fn open_unverified(&self) -> Option<&UnverifiedInterval> {
+        self.unverified.iter().find(|interval| interval.until.is_none())
+    }
+
     /// The sync set the primary of this epoch shall enforce, if there is one yet.
     pub fn wanted_set(&self) -> Option<&SyncSet> {
         self.claims.last().filter(|c| c.epoch == self.epoch).map(|c| &c.set)

@@ -432,6 +432,9 @@ pub fn report(view: &AgentView, why: &str) -> ReplicaReport {
         replayed,
         promised_ms: view.promises.remaining_ms(view.now_ms),
         note: why.to_owned(),
+        error: None,
+        drift: Vec::new(),
+        unverified: None,
     }
 }
 

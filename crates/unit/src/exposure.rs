@@ -23,6 +23,9 @@ pub fn durability(spec: &UnitSpec, status: &UnitStatus) -> (Tri, String) {
     if spec.durability == Durability::Bounded {
         return (Tri::False, "the unit acknowledges without waiting for a replica".to_owned());
     }
+    if let Some(interval) = status.open_unverified() {
+        return (Tri::Unknown, interval.to_string());
+    }
     let Some(set) = status.wanted_set() else {
         return (Tri::Unknown, "a new home is being chosen".to_owned());
     };
@@ -180,12 +183,21 @@ pub fn exposure(view: &View, progress: &Progress) -> Exposure {
     let status = &view.unit.status;
     let known = status.conditions.iter().find(|condition| condition.kind == DURABILITY_KEPT);
     let (kept, reason) = durability(&view.unit.spec, status);
-    let durability = DurabilityView { kept, since: known.map(|condition| condition.since), reason };
+    // The record says what is configured; only a current report shows that it is in force.
+    let unobserved = match view.fresh(&status.home) {
+        Some(report) => report.error.clone(),
+        None => Some(format!("the agent in {} is not reporting", status.home)),
+    };
+    let durability = match unobserved {
+        Some(reason) if kept == Tri::True => DurabilityView { kept: Tri::Unknown, since: None, reason },
+        _ => DurabilityView { kept, since: known.map(|condition| condition.since), reason },
+    };
     let behind = progress.all_behind();
     let least = behind.values().min_by_key(|behind| behind.bytes).copied();
     let synchronous = status.wanted_set().is_some_and(|set| set.need > 0);
     let nothing = Behind { transfers: least.and_then(|b| b.transfers.map(|_| 0)), ..Behind::default() };
     let at_risk = if synchronous && provable(view).is_ok() { Some(nothing) } else { least };
+    let at_risk = at_risk.filter(|_| status.open_unverified().is_none());
     let (to, reason) = match automatic(view) {
         Ok(to) => (Some(to), String::new()),
         Err(refusal) => (None, refusal.to_string()),
@@ -233,6 +245,9 @@ mod tests {
             replayed: Some(Lsn(flushed)),
             promised_ms: 0,
             note: String::new(),
+            error: None,
+            drift: Vec::new(),
+            unverified: None,
         }
     }
 

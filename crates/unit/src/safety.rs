@@ -74,8 +74,13 @@ impl Rule {
         self.verdict(None, why)
     }
 
+    /// The rule was evaluated and can be neither proven nor refuted.
+    pub fn unknown(self, why: impl Into<String>) -> Verdict {
+        Verdict { unknown: true, ..self.verdict(None, why) }
+    }
+
     fn verdict(self, holds: Option<bool>, detail: impl Into<String>) -> Verdict {
-        Verdict { name: self.to_string(), holds, detail: detail.into() }
+        Verdict { name: self.to_string(), holds, unknown: false, detail: detail.into() }
     }
 }
 

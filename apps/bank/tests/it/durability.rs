@@ -64,6 +64,25 @@ async fn a_cancelled_wait_is_not_a_success() {
 }
 
 #[tokio::test]
+async fn an_overridden_sync_set_acknowledges_nothing() {
+    let mut world = World::durable().await;
+    let (a, b) = (world.account(0, 100, 0).await, world.account(0, 0, 0).await);
+    let admin = world.units[0].postgres.admin().await;
+    world.units[0].postgres.stop_standby();
+    let key = fresh_key();
+    let (released, ()) = tokio::join!(world.transfer_once(&key, &a, &b, 10), async {
+        until("the commit waits", || async { admin.query(WAITING, &[]).await.unwrap().pop() }).await;
+        admin.batch_execute("ALTER SYSTEM SET synchronous_standby_names = ''").await.unwrap();
+        admin.batch_execute("SELECT pg_reload_conf()").await.unwrap();
+    });
+    // The commit that was waiting may have been the bank's background work; the transfer is then rejected.
+    assert!([503, 504].contains(&released.status), "{released:?}");
+    for key in [key, fresh_key()] {
+        assert_eq!(world.transfer_once(&key, &a, &b, 10).await.brief(), (503, "unit.unavailable"));
+    }
+}
+
+#[tokio::test]
 async fn a_terminated_session_is_not_a_success() {
     a_local_commit_is_never_acknowledged("pg_terminate_backend").await;
 }

@@ -10,6 +10,7 @@ use dujiang_types::{DcId, Epoch, Revision, UnitId};
 use dujiang_unit::Timing;
 use dujiang_unit::agent::{self, AgentView, Local, Process};
 use dujiang_unit::lease::{Held, Promises};
+use jiff::{SignedDuration, Timestamp};
 use tokio::sync::mpsc;
 
 use super::known::Known;
@@ -18,6 +19,8 @@ use crate::postgres::{Replica, Settings, State};
 
 /// Grants waiting for the task. A later one says all that an earlier one did.
 const GRANTS_MAX: usize = 4;
+/// How long drift stays in reports; the alert `ConfigurationDrift` fires for the same time.
+const DRIFT_REPORTED: SignedDuration = SignedDuration::from_hours(1);
 
 /// What others see of the task.
 #[derive(Debug)]
@@ -45,6 +48,8 @@ pub(super) struct Seen {
     pub(super) local: Option<Local>,
     /// What the task does or waits for.
     pub(super) why: String,
+    /// The last failure with its root cause.
+    pub(super) error: Option<String>,
     /// The lease the guard has taken.
     pub(super) lease: Option<Held>,
     /// A primary whose probe did not come back by then is not well.
@@ -113,11 +118,18 @@ impl Handle {
 
     /// What to report and which lease to ask for.
     pub(super) fn report(&self, known: &Known) -> (ReplicaReport, Option<Epoch>) {
-        self.with_view(known, |view, why| match view {
+        let (mut report, renewal) = self.with_view(known, |view, why| match view {
             Some(view) => (agent::report(&view, why), agent::renewal(&view)),
             // Nothing is known: that nothing runs would be a guess.
             None => (unknown(why), None),
-        })
+        });
+        report.error.clone_from(&lock(&self.seen).error);
+        if let Some(replica) = self.replica() {
+            report.drift = replica.drift();
+            report.drift.retain(|drift| Timestamp::now().duration_since(drift.at) < DRIFT_REPORTED);
+            report.unverified = replica.unverified();
+        }
+        (report, renewal)
     }
 
     /// Whom to ask for promises, and for which epoch.
@@ -170,6 +182,9 @@ fn unknown(why: &str) -> ReplicaReport {
         replayed: None,
         promised_ms: 0,
         note: why.to_owned(),
+        error: None,
+        drift: Vec::new(),
+        unverified: None,
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::SystemTime;
 
 use dujiang_types::UnitId;
@@ -42,6 +43,12 @@ const HEALTH: [HealthGauge; 5] = [
     }),
 ];
 
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+struct BySetting {
+    unit: String,
+    setting: String,
+}
+
 /// Counters and gauges, and where they are registered.
 #[derive(Debug)]
 pub(super) struct Metrics {
@@ -53,6 +60,8 @@ pub(super) struct Metrics {
     health: [Family<ByUnit, Gauge>; HEALTH.len()],
     lag: Family<ByStandby, Gauge>,
     lease_lost: Family<ByUnit, Gauge>,
+    drift: Family<BySetting, Counter>,
+    drift_at: Family<BySetting, Gauge>,
 }
 
 impl Metrics {
@@ -73,7 +82,22 @@ impl Metrics {
         let lease_lost = Family::default();
         let said = "When a lease of the unit ran out here, in seconds since 1970; 0 if none has";
         registry.register_with_unit("lease_lost_timestamp", said, Unit::Seconds, lease_lost.clone());
-        Self { registry, reports_sent, reports_failed, primary, open, health, lag, lease_lost }
+        let (drift, drift_at) = (Family::default(), Family::default());
+        registry.register("config_drift", "Detections of an overridden protected setting", drift.clone());
+        let help = "Unix time at which an override of the setting was last detected";
+        registry.register_with_unit("config_drift_timestamp", help, Unit::Seconds, drift_at.clone());
+        Self {
+            registry,
+            reports_sent,
+            reports_failed,
+            primary,
+            open,
+            health,
+            lag,
+            lease_lost,
+            drift,
+            drift_at,
+        }
     }
 
     /// Sets the gauges from the latest observations.
@@ -100,6 +124,14 @@ impl Metrics {
                         .get_or_create(&ByUnit { unit: unit.clone() })
                         .set(value.try_into().unwrap_or(i64::MAX));
                 }
+            }
+            // One series per unit starts at zero, so that "no drift" differs from "not scraped".
+            let initial = BySetting { unit: unit.clone(), setting: "synchronous_standby_names".to_owned() };
+            drop((self.drift.get_or_create(&initial), self.drift_at.get_or_create(&initial)));
+            for drift in handle.replica().map(|replica| replica.drift()).unwrap_or_default() {
+                let labels = BySetting { unit: unit.clone(), setting: drift.setting };
+                self.drift.get_or_create(&labels).inner().store(drift.count, Ordering::Relaxed);
+                self.drift_at.get_or_create(&labels).set(drift.at.as_second());
             }
             for (dc, standby) in standbys {
                 let labels = ByStandby { unit: unit.clone(), standby: dc.to_string() };

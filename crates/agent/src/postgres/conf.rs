@@ -1,16 +1,20 @@
 //! PostgreSQL's configuration, made from the replica's state. It lies outside the data directory, so that clones
 //! and rewinds do not bring another replica's along.
 
+use std::collections::BTreeSet;
 use std::fmt::Write;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use dujiang_types::DcId;
 use dujiang_types::unit::SyncSet;
 
+use super::drift::{self, DriftLog, PINNED};
 use super::error::{PostgresError, file};
 use super::programs::Programs;
 use super::state::{State, Upstream};
-use super::{ROLE_AGENT, ROLE_REPLICATION, Reach, Settings};
+use super::{ROLE_AGENT, ROLE_REPLICATION, Reach, Settings, lock};
 use crate::files;
 
 /// What `synchronous_standby_names` names when nobody may acknowledge. No data center can have that name.
@@ -19,6 +23,8 @@ const NOBODY: &str = "-nobody-";
 pub(super) const CLIENTS_MAX: u32 = 92;
 /// Connections kept for the agent on top of that.
 const RESERVED: u32 = 8;
+/// Connections that the application's limit leaves for the replication role, which is not a superuser.
+const FOR_REPLICATION: u32 = 8;
 /// What a copy in progress calls itself upstream. No data center can have these names, so they count for nothing.
 pub(super) const CLONING: &str = "-clone-";
 /// The same of a rewound database that is not consistent yet.
@@ -28,12 +34,31 @@ pub(super) const REWINDING: &str = "-rewind-";
 #[derive(Debug, Clone)]
 pub(super) struct Files {
     dir: PathBuf,
+    /// `postgresql.auto.conf`, which `ALTER SYSTEM` writes.
+    auto: PathBuf,
+    written: Arc<Mutex<Written>>,
+    drift: Arc<Mutex<DriftLog>>,
+}
+
+/// The configuration that this agent process has written.
+#[derive(Debug, Default)]
+struct Written {
+    main: Option<String>,
+    hba: Option<String>,
+    /// Every value of every parameter so far.
+    values: BTreeSet<(&'static str, String)>,
 }
 
 impl Files {
     /// In the replica's folder.
-    pub(super) fn new(replica: &Path) -> Self {
-        Self { dir: replica.join("conf") }
+    pub(super) fn new(settings: &Settings, state: &State) -> Self {
+        let serving = state.primary_epoch.filter(|_| state.open);
+        Self {
+            dir: settings.dir.join("conf"),
+            auto: settings.dir.join("pgdata/postgresql.auto.conf"),
+            written: Arc::default(),
+            drift: Arc::new(Mutex::new(DriftLog::new(settings.unit.clone(), settings.dc.clone(), serving))),
+        }
     }
 
     /// The folder.
@@ -82,8 +107,76 @@ impl Files {
             &upstream.map(|u| password_line(settings, u)).unwrap_or_default(),
             programs,
         )?;
-        put(&self.main(), &main_text(settings, state, self, name), programs)?;
-        put(&self.hba(), &hba_text(settings, state), programs)
+        let mut written = lock(&self.written);
+        // An override is recorded before the new content erases it.
+        self.revert(&written, programs)?;
+        let values = parameters(settings, state, self, name);
+        let (main, hba) = (main_text(&values), hba_text(settings, state));
+        written.values.extend(values);
+        put(&self.main(), &main, programs)?;
+        written.main = Some(main);
+        put(&self.hba(), &hba, programs)?;
+        written.hba = Some(hba);
+        self.drift().serving = state.primary_epoch.filter(|_| state.open);
+        Ok(())
+    }
+
+    /// The log of detected overrides.
+    pub(super) fn drift(&self) -> MutexGuard<'_, DriftLog> {
+        lock(&self.drift)
+    }
+
+    /// Restores edited files and removes protected parameters from `postgresql.auto.conf`. Blocks on the disk.
+    pub(super) fn revert_overrides(&self, programs: &Programs) -> Result<(), PostgresError> {
+        self.revert(&lock(&self.written), programs)
+    }
+
+    fn revert(&self, written: &Written, programs: &Programs) -> Result<(), PostgresError> {
+        let restore = |path: &Path, name: &str, source: &str, expected: &str, found: &str| {
+            let mut settings: BTreeSet<&str> = drift::changed(expected, found);
+            if settings.is_empty() {
+                settings.insert(name);
+            }
+            for setting in settings {
+                self.drift().record(setting, source);
+            }
+            put(path, expected, programs).map(|()| self.drift().needs_reload = true)
+        };
+        for (name, expected) in [("postgresql.conf", &written.main), ("pg_hba.conf", &written.hba)] {
+            let Some(expected) = expected else { continue };
+            let path = self.dir.join(name);
+            let found = read(&path)?;
+            if found != *expected {
+                restore(&path, name, "edited file", expected, &found)?;
+            }
+        }
+        let found = read(&self.auto)?;
+        let allowed: String =
+            found.split_inclusive('\n').filter(|line| drift::protected(line).is_none()).collect();
+        if allowed != found {
+            restore(&self.auto, "postgresql.auto.conf", "ALTER SYSTEM", &allowed, &found)?;
+        }
+        Ok(())
+    }
+
+    /// Records drift if the running server uses a value that the agent never wrote. This finds an override that was
+    /// loaded and then removed from its file. Earlier values are accepted because a reload is asynchronous.
+    pub(super) fn check_effective(&self, name: &'static str, value: String) {
+        // An observation must not wait for a writer that hangs in the disk.
+        let Ok(written) = self.written.try_lock() else { return };
+        let mut log = self.drift();
+        if written.main.is_some() && !log.needs_reload && !written.values.contains(&(name, value)) {
+            log.record(name, "running server");
+            log.needs_reload = true;
+        }
+    }
+
+    /// The postmaster's options: the configuration file and the pinned parameters.
+    pub(super) fn options(&self, settings: &Settings) -> Vec<String> {
+        let mut values = parameters(settings, &State::default(), self, "");
+        values.retain(|(name, _)| PINNED.contains(name));
+        values.insert(0, ("config_file", self.main().display().to_string()));
+        values.into_iter().flat_map(|(name, value)| ["-c".to_owned(), format!("{name}={value}")]).collect()
     }
 
     /// Writes the password file of the tools, for one source.
@@ -101,6 +194,15 @@ impl Files {
 fn put(path: &Path, text: &str, programs: &Programs) -> Result<(), PostgresError> {
     files::write_whole(path, text.as_bytes(), files::MODE_SECRET).map_err(file("write", path))?;
     programs.give(path)
+}
+
+/// Reads a configuration file; a missing file is empty.
+fn read(path: &Path) -> Result<String, PostgresError> {
+    match std::fs::read(path) {
+        Ok(bytes) => Ok(String::from_utf8_lossy(&bytes).into_owned()),
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(String::new()),
+        Err(error) => Err(file("read", path)(error)),
+    }
 }
 
 fn password_line(settings: &Settings, upstream: &Upstream) -> String {
@@ -156,7 +258,7 @@ pub(super) fn slot(dc: &DcId) -> String {
     dc.as_str().replace('-', "_")
 }
 
-fn main_text(settings: &Settings, state: &State, files: &Files, name: &str) -> String {
+fn parameters(settings: &Settings, state: &State, files: &Files, name: &str) -> Vec<(&'static str, String)> {
     let tuning = &settings.tuning;
     let upstream = state.upstream.as_ref();
     let conninfo =
@@ -167,15 +269,17 @@ fn main_text(settings: &Settings, state: &State, files: &Files, name: &str) -> S
         Reach::Network => (settings.address.ip().to_string(), "", ""),
         Reach::Socket => (String::new(), ".", " trial"),
     };
-    let values: Vec<(&str, String)> = vec![
+    vec![
         ("listen_addresses", listen),
         ("port", settings.address.port().to_string()),
         ("unix_socket_directories", sockets.to_owned()),
         ("unix_socket_permissions", "0700".to_owned()),
         ("hba_file", files.hba().display().to_string()),
         ("cluster_name", format!("{} {}{what}", settings.unit, settings.dc)),
-        ("max_connections", (CLIENTS_MAX + RESERVED).to_string()),
+        ("max_connections", (CLIENTS_MAX + FOR_REPLICATION + RESERVED).to_string()),
         ("superuser_reserved_connections", RESERVED.to_string()),
+        // Twice the default, because the agent enforces the nominal size of the lock table (`enforce.rs`).
+        ("max_locks_per_transaction", "128".to_owned()),
         // A connection that is being authenticated when admission closes must not linger.
         ("authentication_timeout", "5s".to_owned()),
         ("password_encryption", "scram-sha-256".to_owned()),
@@ -193,6 +297,13 @@ fn main_text(settings: &Settings, state: &State, files: &Files, name: &str) -> S
         ("shared_buffers", format!("{}MB", tuning.shared_buffers_mb)),
         ("fsync", "on".to_owned()),
         ("full_page_writes", "on".to_owned()),
+        ("wal_sync_method", "fdatasync".to_owned()),
+        ("data_sync_retry", "off".to_owned()),
+        ("ignore_checksum_failure", "off".to_owned()),
+        ("zero_damaged_pages", "off".to_owned()),
+        ("default_transaction_read_only", "off".to_owned()),
+        ("session_replication_role", "origin".to_owned()),
+        ("restore_command", String::new()),
         ("wal_level", "replica".to_owned()),
         ("synchronous_commit", "on".to_owned()),
         ("synchronous_standby_names", sync_names(state.set.as_ref())),
@@ -239,7 +350,10 @@ fn main_text(settings: &Settings, state: &State, files: &Files, name: &str) -> S
         ("log_timezone", "UTC".to_owned()),
         ("timezone", "UTC".to_owned()),
         ("lc_messages", "C".to_owned()),
-    ];
+    ]
+}
+
+fn main_text(values: &[(&str, String)]) -> String {
     let mut text = "# Written by the agent; changes are overwritten.\n".to_owned();
     for (name, value) in values {
         let _ = writeln!(text, "{name} = '{}'", value.replace('\'', "''"));
@@ -272,8 +386,6 @@ fn quote_conninfo(value: &str) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeSet;
-
     use super::*;
 
     fn set(need: u8, members: &[&str]) -> SyncSet {

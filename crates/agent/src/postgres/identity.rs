@@ -51,7 +51,7 @@ impl Replica {
 
     /// Has the postmaster read its configuration again. Not over a connection: with an identity that has run out nobody
     /// takes it for the database any more.
-    fn signal_reload(&self) -> Result<(), PostgresError> {
+    pub(super) fn signal_reload(&self) -> Result<(), PostgresError> {
         let path = self.pgdata().join("postmaster.pid");
         let text = fs::read_to_string(&path).map_err(file("read", &path))?;
         let pid = text.lines().next().and_then(|line| line.parse().ok());

@@ -13,7 +13,7 @@ use dujiang_types::{Lsn, Position};
 use tokio_postgres::SimpleQueryRow;
 
 use super::error::{PostgresError, file};
-use super::sql::{IS_PLAIN, NO_EXCLUSION, Session, field, identifier, literal};
+use super::sql::{IS_PLAIN, NO_EXCLUSION, STATEMENT_TIMEOUT, Session, field, identifier, literal};
 use super::{Replica, wal};
 
 /// Reading a log that was kept for a replica takes seconds; more means that the disk hangs.
@@ -156,12 +156,18 @@ impl Commits {
 }
 
 impl Table {
-    /// What is declared for a part. Everything is checked in the catalogue, because the agent is a superuser: reading
-    /// plain columns of plain tables, or of tables made of such, runs no code of the application's.
+    /// What is declared for a part. Only plain columns of plain or partitioned tables are accepted.
     async fn read(session: &Session, part: &str) -> Result<Self, PostgresError> {
         let wrong =
             |why: &str| PostgresError::State(format!("the declaration of {part} is of no use: {why}"));
-        let rows = session.rows("read the declaration", &format!("{DECLARED}{}", literal(part))).await?;
+        let rows = session
+            .application_rows(
+                STATEMENT_TIMEOUT,
+                "read the declaration",
+                9,
+                &format!("{DECLARED}{} LIMIT 1", literal(part)),
+            )
+            .await?;
         let row = rows.first().ok_or_else(|| wrong("there is none"))?;
         let relation: String = field(row, 0).ok_or_else(|| wrong("no table"))?;
         let columns: Vec<Option<String>> = (1..9).map(|index| field(row, index)).collect();
@@ -200,7 +206,7 @@ impl Table {
             "SELECT {columns} FROM public.{} WHERE xmin = ANY ('{{{list}}}'::xid[])",
             identifier(&self.relation)
         );
-        session.rows_within(READ_TIMEOUT, "read what was lost", &sql).await
+        session.application_rows(READ_TIMEOUT, "read what was lost", self.columns.len(), &sql).await
     }
 }
 

@@ -14,9 +14,8 @@ use super::{Replica, conf};
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 const PATIENCE: &str = "SET lock_timeout = '200ms'";
 
-/// Where the application numbers its transfers: it says so in a table of the SDK's. Everything is checked in the
-/// catalogue, because the agent is a superuser: reading a plain column of a plain table, or of one made of plain tables,
-/// runs no code of the application's, a view, a cast or an operator of its own could.
+/// Where the application numbers its transfers: it says so in a table of the SDK's. Only a plain column of a
+/// plain or partitioned table is accepted.
 const NUMBERED: &str = "SELECT relname, attname FROM pg_catalog.pg_class AS r \
      JOIN pg_catalog.pg_attribute ON attrelid = r.oid AND atttypid = 'pg_catalog.int8'::regtype \
      WHERE r.relnamespace = 'public'::regnamespace AND (relname, attname) = (SELECT \
@@ -69,7 +68,7 @@ impl Replica {
         }
         let transfers = match &counter.number {
             Some((sql, per_transfer)) => {
-                let last: Option<u64> = field(&counter.session.row("read the last number", sql).await?, 0);
+                let last: Option<u64> = read_number(&counter.session, "read the last number", sql).await?;
                 Some(last.unwrap_or(0) / per_transfer)
             }
             None => None,
@@ -84,13 +83,25 @@ async fn numbered(session: &Session) -> Result<Option<(String, u64)>, PostgresEr
     if session.rows("look for the numbering", DECLARED).await?.is_empty() {
         return Ok(None);
     }
-    let rows = session.rows("read where transfers are numbered", &format!("{NUMBERED}{IS_PLAIN}")).await?;
+    let rows = session
+        .application_rows(
+            COUNT_TIMEOUT,
+            "read where transfers are numbered",
+            2,
+            &format!("{NUMBERED}{IS_PLAIN}"),
+        )
+        .await?;
     let Some(row) = rows.first() else { return Ok(None) };
     let (Some(relation), Some(column)) = (field::<String>(row, 0), field::<String>(row, 1)) else {
         return Ok(None);
     };
-    let row = session.row("read how transfers are numbered", PER_TRANSFER).await?;
+    let per_transfer = read_number(session, "read how transfers are numbered", PER_TRANSFER).await?;
     let (relation, column) = (identifier(&relation), identifier(&column));
     let sql = format!("SELECT pg_catalog.max({column}) FROM public.{relation}");
-    Ok(Some((sql, field(&row, 0).unwrap_or(1))))
+    Ok(Some((sql, per_transfer.unwrap_or(1).max(1))))
+}
+
+async fn read_number(session: &Session, what: &'static str, sql: &str) -> Result<Option<u64>, PostgresError> {
+    let rows = session.application_rows(COUNT_TIMEOUT, what, 1, sql).await?;
+    Ok(rows.first().and_then(|row| field(row, 0)))
 }

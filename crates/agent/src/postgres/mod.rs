@@ -7,9 +7,13 @@
 //! * `primary`: promote, sync set, admission, seal; * `observe`: what is; * `identity`: who it shows to be;
 //! * `trial`: whether a copy of it could be promoted now; * `short`: log that hides other log;
 //! * `health`: damage and WAL replay; * `rebuild`: replacing damaged files;
-//! * `memory`: what a killed one leaves behind.
+//! * `memory`: what a killed one leaves behind;
+//! * `catalog`: roles and the fence; * `drift`: protected parameters; * `enforce`: the periodic check and repair.
 
+mod catalog;
 mod conf;
+mod drift;
+mod enforce;
 mod error;
 mod figures;
 mod health;
@@ -39,7 +43,7 @@ use std::time::SystemTime;
 
 use dujiang_database::Tls;
 use dujiang_identity::{Identity, Stamp};
-use dujiang_types::unit::UnitSpec;
+use dujiang_types::unit::{SyncSet, UnitSpec};
 use dujiang_types::{AppId, DcId, Epoch, Position, UnitId};
 
 pub use error::PostgresError;
@@ -161,6 +165,10 @@ pub struct Replica {
     session: tokio::sync::Mutex<Option<Arc<Session>>>,
     /// For the real-write probe, which may hang in the disk.
     probe: tokio::sync::Mutex<Option<Session>>,
+    /// For the periodic configuration check.
+    checker: tokio::sync::Mutex<Option<Session>>,
+    /// The only current row of `dujiang.sync_sets`; `None` during a change. Locked while the fence is written.
+    fenced_set: tokio::sync::Mutex<Option<SyncSet>>,
     /// For counting, which may wait for a lock.
     counter: tokio::sync::Mutex<Option<meter::Counter>>,
     /// For figures, which nobody waits for.
@@ -175,7 +183,7 @@ impl Replica {
         settings.programs.check_reachable(&settings.dir.join("pgdata"))?;
         let durable = Durable::read(settings.dir.join(state::FILE))?;
         let replica = Self {
-            files: Files::new(&settings.dir),
+            files: Files::new(&settings, &durable.get()),
             tls: Tls::new(&settings.identity, &settings.dc).map_err(PostgresError::Identity)?,
             shown: Mutex::new(None),
             settings,
@@ -187,6 +195,8 @@ impl Replica {
             sealed: Mutex::new(Sealed::Unread),
             session: tokio::sync::Mutex::new(None),
             probe: tokio::sync::Mutex::new(None),
+            checker: tokio::sync::Mutex::new(None),
+            fenced_set: tokio::sync::Mutex::new(None),
             counter: tokio::sync::Mutex::new(None),
             teller: tokio::sync::Mutex::new(None),
         };

@@ -10,6 +10,7 @@ use tokio::time::timeout;
 use tokio_postgres::SimpleQueryRow;
 
 use super::conf::sync_names;
+use super::drift::{FENCE, SYNC_NAMES};
 use super::error::PostgresError;
 use super::health::REQUIRED_FILES;
 use super::programs::Run as Tool;
@@ -30,7 +31,8 @@ const OBSERVE: &str = "SELECT pg_is_in_recovery(), \
      (SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'startup'), \
      (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walreceiver'), \
      (SELECT status = 'streaming' FROM pg_stat_wal_receiver), \
-     current_setting('synchronous_standby_names'), (SELECT epoch FROM dujiang.fence), \
+     current_setting('synchronous_standby_names'), current_setting('primary_conninfo'), \
+     current_setting('primary_slot_name'), \
      (SELECT sum(checksum_failures) FROM pg_stat_database) AS checksum_failures, \
      CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END AS replay_paused, \
      current_setting('recovery_min_apply_delay') AS replay_delay";
@@ -86,6 +88,9 @@ impl Replica {
         let session = self.session().await?;
         let row = session.row("observe the database", OBSERVE).await?;
         lock(&self.monitor).record_row(&row);
+        for (index, name) in (8..).zip([SYNC_NAMES, "primary_conninfo", "primary_slot_name"]) {
+            self.files.check_effective(name, field(&row, index).unwrap_or_default());
+        }
         if flag(&row, 0) { self.standby(&row) } else { self.primary(&session, &row).await }
     }
 
@@ -120,8 +125,14 @@ impl Replica {
         let position = timeline.zip(field(row, 1)).map(|(timeline, flushed)| Position { timeline, flushed });
         let names: Option<String> = field(row, 8);
         let applied = state.set.filter(|set| names.as_deref() == Some(sync_names(Some(set)).as_str()));
+        // Read on primaries only: a standby must remain electable if the fence was dropped.
+        let fence = session.row("read the fence", "SELECT max(epoch) FROM dujiang.fence").await?;
+        let epoch = Epoch(field(&fence, 0).unwrap_or_default());
+        if state.open && state.primary_epoch != Some(epoch) {
+            self.files.drift().record(FENCE, "changed epoch");
+        }
         Ok(Process::Primary {
-            epoch: Epoch(field(row, 9).unwrap_or_default()),
+            epoch,
             open: state.open,
             applied,
             confirmed: None,

@@ -6,11 +6,12 @@ use dujiang_types::unit::SyncSet;
 use dujiang_types::{Epoch, Lsn};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::catalog::{allow_set_sql, retire_other_sets_sql};
 use super::conf::sync_names;
 use super::error::{PostgresError, file};
 use super::observe::standbys;
 use super::run::POLL;
-use super::sql::{Session, asked_for_proof, field, flag, identifier, literal, not_admitted};
+use super::sql::{Session, asked_for_proof, field, flag, not_admitted};
 use super::{RELOAD, Replica, State, wal};
 
 /// Between two looks whether a promotion is done: part of every failover, so short.
@@ -67,8 +68,12 @@ impl Replica {
             // Without the fence the machine sees a primary of another epoch and stops it.
             return Err(PostgresError::State(format!("promoted to timeline {name:?} instead of {timeline}")));
         }
-        let fence = format!("UPDATE dujiang.fence SET epoch = {epoch}");
-        session.rows("write the fence", &fence).await?;
+        let mut fenced_set = self.fenced_set.lock().await;
+        self.repair_schema(&session, epoch, set).await?;
+        session.rows("write the fence", &self.fence_sql(epoch, set)).await?;
+        *fenced_set = Some(set.clone());
+        // The unit's record tracks an interval of an earlier epoch from here on.
+        self.files.drift().unverified = None;
         Ok(())
     }
 
@@ -79,18 +84,29 @@ impl Replica {
         let before = self.state().set;
         let wanted = set.clone();
         self.change(move |state| state.set = Some(wanted)).await?;
+        let mut fenced_set = self.fenced_set.lock().await;
+        *fenced_set = None;
+        session.rows("allow the sync set", &allow_set_sql(set)).await?;
         self.apply_set(&session, &self.state()).await?;
-        if sync_names(before.as_ref()).is_empty() && set.need > 0 {
+        let generation = self.files.drift().generation;
+        if (sync_names(before.as_ref()).is_empty() || self.unverified().is_some()) && set.need > 0 {
             // That commits wait at all is switched on by the checkpointer, which looks before each checkpoint.
             let own = self.new_session().await?;
             own.rows_within(CHECKPOINT_TIMEOUT, "checkpoint", "CHECKPOINT").await?;
         }
         let need_changes = before.is_none_or(|before| before.need != set.need);
         self.settle_senders(&session, set, need_changes).await?;
+        session.rows("retire earlier sync sets", &retire_other_sets_sql(set)).await?;
+        *fenced_set = Some(set.clone());
+        drop(fenced_set);
         if set.members.len() < usize::from(set.need) {
             return Ok(false);
         }
         self.confirm(&session, set).await?;
+        let mut log = self.files.drift();
+        if log.generation == generation {
+            log.unverified = None;
+        }
         Ok(true)
     }
 
@@ -218,32 +234,5 @@ impl Replica {
         // Given back only when it worked: a session that hangs is left behind.
         *slot = Some(session);
         Ok(())
-    }
-
-    /// SQL that makes roles and database of a new unit, for the database `postgres`.
-    pub(super) fn roles_sql(&self) -> String {
-        let app = self.settings.application.as_str();
-        let password = |role: &str| literal(&self.settings.secret.password(&self.settings.unit, role));
-        let (database, replication) = (identifier(app), super::ROLE_REPLICATION);
-        format!(
-            "CREATE ROLE {replication} LOGIN REPLICATION PASSWORD {};\n\n\
-             GRANT pg_monitor, pg_checkpoint TO {replication};\n\n\
-             GRANT EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean), \
-             pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean) TO {replication};\n\n\
-             CREATE ROLE {database} LOGIN PASSWORD {};\n\n\
-             CREATE DATABASE {database} OWNER {database};\n\n\
-             REVOKE CONNECT ON DATABASE {database} FROM PUBLIC;\n\n",
-            password(replication),
-            password(app),
-        )
-    }
-
-    /// SQL that makes the platform's schema, for the application's database.
-    pub(super) fn schema_sql(&self) -> String {
-        let unit = literal(self.settings.unit.as_str());
-        format!(
-            "{}\n\nINSERT INTO dujiang.fence (unit, epoch) VALUES ({unit}, 0);\n\n",
-            include_str!("fence.sql")
-        )
     }
 }

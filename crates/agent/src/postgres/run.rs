@@ -70,6 +70,10 @@ impl Replica {
                 // A configuration that was written but not yet taken in.
                 if let Ok(session) = self.session().await {
                     self.reload(&session).await?;
+                } else {
+                    // An edited `pg_hba.conf` may be what rejects the agent.
+                    self.files.write(&self.settings, &self.state())?;
+                    self.files.drift().needs_reload = true;
                 }
                 Ok(())
             }
@@ -223,12 +227,11 @@ impl Replica {
         let spec = guard::Spec {
             token: token.clone(),
             program: programs.path("postgres"),
-            args: vec![
-                "-D".to_owned(),
-                self.pgdata().display().to_string(),
-                "-c".to_owned(),
-                format!("config_file={}", self.files.main().display()),
-            ],
+            args: [
+                vec!["-D".to_owned(), self.pgdata().display().to_string()],
+                self.files.options(&self.settings),
+            ]
+            .concat(),
             user: programs.user(),
             lock: self.run_file(".lock"),
             exit: self.run_file(".exit.json"),

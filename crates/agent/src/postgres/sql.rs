@@ -20,6 +20,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// For a statement that touches little. More means the server hangs.
 pub(super) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Startup options outrank `ALTER DATABASE` and `ALTER ROLE`, so neither can change how the agent's statements run.
+/// The search path excludes every schema in which the application can create functions or operators.
+const OPTIONS: &str = "-c synchronous_commit=local -c search_path=pg_catalog,pg_temp -c role=none \
+    -c default_transaction_read_only=off -c default_transaction_isolation=read\\ committed \
+    -c statement_timeout=0 -c lock_timeout=0 -c idle_session_timeout=0 -c local_preload_libraries= \
+    -c standard_conforming_strings=on -c DateStyle=ISO -c TimeZone=UTC -c jit=off -c exit_on_error=off";
+
 /// A connection. Ends when dropped.
 #[derive(Debug)]
 pub(super) struct Session {
@@ -110,6 +117,30 @@ impl Session {
             .collect())
     }
 
+    /// Runs a query of `columns` columns on the application's tables, with the application's privileges only.
+    ///
+    /// Planning or running such a query can call the application's code (views, index expressions, casts). `SET ROLE`
+    /// would not contain that code, which could reset the role; a `SECURITY DEFINER` function forbids the reset. The
+    /// rollback undoes any setting that the code changed. After an error the session must be dropped.
+    pub(super) async fn application_rows(
+        &self,
+        limit: Duration,
+        what: &'static str,
+        columns: usize,
+        query: &str,
+    ) -> Result<Vec<SimpleQueryRow>, PostgresError> {
+        let list =
+            |suffix: &str| (0..columns).map(|n| format!("c{n}{suffix}")).collect::<Vec<_>>().join(", ");
+        let as_text = literal(&format!("SELECT {} FROM ({query}) AS q ({})", list("::text"), list("")));
+        let sql = format!(
+            "BEGIN READ ONLY; SET LOCAL statement_timeout = {}; \
+             SELECT * FROM dujiang.read_unprivileged({as_text}) AS r ({}); ROLLBACK",
+            limit.as_millis(),
+            list(" text")
+        );
+        self.rows_within(limit, what, &sql).await
+    }
+
     /// Runs one statement that returns exactly one row.
     pub(super) async fn row(&self, what: &'static str, sql: &str) -> Result<SimpleQueryRow, PostgresError> {
         let mut rows = self.rows(what, sql).await?;
@@ -120,7 +151,7 @@ impl Session {
 fn config(role: &str, password: &str, database: &str) -> Config {
     let mut config = Config::new();
     config.user(role).password(password).dbname(database).application_name("dujiang-agent");
-    config.options("-c synchronous_commit=local");
+    config.options(OPTIONS);
     config
 }
 

@@ -29,7 +29,7 @@ pub(crate) const TTL_LONG_MS: u64 = 50_000;
 const MADE_FROM: [&str; 4] = [
     include_str!("../../src/postgres/fence.sql"),
     include_str!("../../src/postgres/make.rs"),
-    include_str!("../../src/postgres/primary.rs"),
+    include_str!("../../src/postgres/catalog.rs"),
     include_str!("world.rs"),
 ];
 

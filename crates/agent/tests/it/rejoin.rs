@@ -105,7 +105,7 @@ async fn notes(node: &Node) -> Vec<String> {
 #[tokio::test]
 async fn an_old_home_rejoins_and_the_log_only_it_had_is_kept() {
     let dir = folder();
-    let Diverged { a, b, lost, _lease } = diverged(dir.path()).await;
+    let Diverged { a, b, lost, _lease } = Box::pin(diverged(dir.path())).await;
     a.replica.start().await.unwrap();
     a.position().await;
     // It must not even connect: what it would say about its log means other bytes there.
@@ -159,7 +159,7 @@ async fn an_old_home_rejoins_and_the_log_only_it_had_is_kept() {
 #[tokio::test]
 async fn a_rewind_under_writes_ends_with_data_that_starts_by_itself() {
     let dir = folder();
-    let Diverged { a, b, _lease, .. } = diverged(dir.path()).await;
+    let Diverged { a, b, _lease, .. } = Box::pin(diverged(dir.path())).await;
     let admin = b.connect_as("dujiang").await.unwrap();
     let writing = tokio::spawn(async move {
         loop {
@@ -178,7 +178,7 @@ async fn a_rewind_under_writes_ends_with_data_that_starts_by_itself() {
 #[tokio::test]
 async fn a_rewind_that_fails_leaves_data_to_be_made_anew() {
     let dir = folder();
-    let Diverged { a, b, _lease, .. } = diverged(dir.path()).await;
+    let Diverged { a, b, _lease, .. } = Box::pin(diverged(dir.path())).await;
     a.replica.start().await.unwrap();
     a.position().await;
     // The log back to where the two parted is gone on this side: nothing to rewind by.
@@ -197,7 +197,7 @@ async fn a_rewind_that_fails_leaves_data_to_be_made_anew() {
 #[tokio::test]
 async fn a_clone_instead_of_a_rewind_keeps_the_diverged_log_too() {
     let dir = folder();
-    let Diverged { a, b, _lease, .. } = diverged(dir.path()).await;
+    let Diverged { a, b, _lease, .. } = Box::pin(diverged(dir.path())).await;
     a.replica.copy_from(&b.upstream()).await.unwrap();
     assert_eq!(kept_folders(&a).len(), 1);
     a.replica.start().await.unwrap();
@@ -209,7 +209,7 @@ async fn a_clone_instead_of_a_rewind_keeps_the_diverged_log_too() {
 #[tokio::test]
 async fn data_that_does_not_start_is_replaced_and_its_log_kept() {
     let dir = folder();
-    let Diverged { a, b, _lease, .. } = diverged(dir.path()).await;
+    let Diverged { a, b, _lease, .. } = Box::pin(diverged(dir.path())).await;
     fs::write(a.data().join("global/pg_control"), vec![0; 8192]).unwrap();
     let error = a.replica.start().await.unwrap_err();
     assert!(error.chain().contains("PG_CONTROL_VERSION"), "{}", error.chain());

@@ -116,7 +116,7 @@ pub fn render(status: &Status, paint: Paint) -> String {
     } else if status.leader.is_empty() {
         let _ = writeln!(out, "{}", paint.red("no control server leads"));
     }
-    for line in exposure::degraded(status) {
+    for line in exposure::degraded(status).chain(exposure::problems(status)) {
         let _ = writeln!(out, "{}", paint.red(line));
     }
     for line in exposure::unsteady(status) {

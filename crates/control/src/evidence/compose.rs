@@ -54,7 +54,8 @@ pub(crate) fn report(operation: &Operation, seen: Observed, now: Timestamp) -> R
     };
     let conclusion = steps.last().map_or_else(String::new, |step| step.reason.clone());
     let did = |name: &str| steps.iter().any(|step| step.name == name);
-    let mut remarks = remarks(kind, outcome, did("forced"), &seen);
+    let rules = rules(kind, steps);
+    let mut remarks = remarks(kind, outcome, did("forced"), &rules, &seen);
     if did("alone") {
         let remark = "What was acknowledged from then on was on no other replica until one was back.";
         remarks.push(remark.to_owned());
@@ -73,7 +74,7 @@ pub(crate) fn report(operation: &Operation, seen: Observed, now: Timestamp) -> R
         asked_by: operation.spec.asked_by.clone(),
         approved_by: operation.status.approval.iter().filter_map(|approval| approval.by.clone()).collect(),
         units: part(operation, kind, began, seen).into_iter().collect(),
-        rules: rules(kind, steps),
+        rules,
         figures: Vec::new(),
         load: None,
         books: None,
@@ -84,13 +85,15 @@ pub(crate) fn report(operation: &Operation, seen: Observed, now: Timestamp) -> R
     }
 }
 
-fn remarks(kind: Kind, outcome: Outcome, forced: bool, seen: &Observed) -> Vec<String> {
+fn remarks(kind: Kind, outcome: Outcome, forced: bool, rules: &[Verdict], seen: &Observed) -> Vec<String> {
     let mut remarks = Vec::new();
     if forced {
         remarks
             .push("The promotion was ordered without proof: acknowledged commits may be missing.".to_owned());
     }
-    if outcome == Outcome::Succeeded && !forced && matches!(kind, Kind::Move | Kind::Failover) {
+    if let Some(rule) = rules.iter().find(|rule| rule.unknown) {
+        remarks.push(format!("It is unknown whether acknowledged commits were lost: {}.", rule.detail));
+    } else if outcome == Outcome::Succeeded && !forced && matches!(kind, Kind::Move | Kind::Failover) {
         let remark = "That nothing acknowledged is missing rests on the rules above; books and clients' journals are compared by \
                       drills only.";
         remarks.push(remark.to_owned());

@@ -119,6 +119,9 @@ impl World {
             replayed: Some(Lsn(200)),
             promised_ms: 0,
             note: String::new(),
+            error: None,
+            drift: Vec::new(),
+            unverified: None,
         };
         AgentReport {
             dc: dc.clone(),

@@ -143,6 +143,7 @@ fn rules(out: &mut String, report: &Report) -> fmt::Result {
         let (class, word) = match rule.holds {
             Some(true) => ("good", "allows it"),
             Some(false) => ("bad", "refuses"),
+            None if rule.unknown => ("bad", "unknown"),
             None => ("", "not asked"),
         };
         let (name, detail) = (escape(&rule.name), escape(&rule.detail));
@@ -257,6 +258,7 @@ mod tests {
         let rule = |name: &str, holds, detail: &str| Verdict {
             name: name.to_owned(),
             holds,
+            unknown: false,
             detail: detail.to_owned(),
         };
         let figure =

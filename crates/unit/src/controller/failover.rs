@@ -11,6 +11,7 @@ use super::change::{Decision, change, keep};
 use super::health::is_unusable;
 use super::promotion::{Proof, promote};
 use super::restored::UNKNOWN;
+use super::unverified;
 use super::view::{Memory, View, surely_not_primary};
 use crate::election::{Detached, Unproven, complete, winner};
 use crate::safety::{Refusal, Rule, flapping, may_take_over, refuse};
@@ -135,7 +136,7 @@ pub(super) fn lost_home(view: &View, memory: &Memory) -> Option<Decision> {
         && seen.report.revision > Revision(0)
         && surely_not_primary(&seen.report.state)
     {
-        return Some(fail_over(view, format!("the primary in {home} has stopped ({})", seen.report.note)));
+        return Some(fail_over(view, format!("the primary in {home} has stopped ({})", seen.report.cause())));
     }
     let why = view.lapsed(memory)?;
     if view.promised_ms() > 0 {
@@ -220,13 +221,24 @@ pub(super) fn elect(view: &View, memory: &Memory) -> Decision {
     if found != *home && home_returns && waited_ms < view.timing.home_grace_ms {
         return keep(format!("{home} stopped in order and is waited for a little"));
     }
+    let backoff_ms = memory.backoff_ms();
+    if waited_ms < backoff_ms {
+        let (count, cause) = (memory.failed_promotions, &status.reason);
+        return keep(format!("backing off for {backoff_ms} ms after {count} failed promotions: {cause}"));
+    }
     let position = detached[&found].position;
-    let reason = format!("{found} holds every acknowledged commit (log to {position})");
+    let nothing_lost = match unverified::abandoned_by(view, &found) {
+        Some(interval) => Rule::NothingLost.unknown(format!("{found} has WAL to {position}, but {interval}")),
+        None => {
+            Rule::NothingLost.allows(format!("{found} holds every acknowledged commit (log to {position})"))
+        }
+    };
+    let reason = nothing_lost.detail.clone();
     let seen = match may_take_over(view, &found) {
         Ok(seen) => seen,
         Err(refusal) => return keep(refusal.to_string()),
     };
-    let mut rules = vec![one_home, Rule::NothingLost.allows(reason.as_str())];
+    let mut rules = vec![one_home, nothing_lost];
     rules.extend(seen);
     promote(view, &found, reason, Proof::Complete, rules)
 }

@@ -12,6 +12,7 @@ mod moves;
 mod promotion;
 mod restored;
 mod sync_set;
+mod unverified;
 mod view;
 
 use dujiang_types::unit::Phase;
@@ -48,14 +49,14 @@ fn transition(view: &View, memory: &Memory) -> Decision {
     if status.epoch == UNKNOWN {
         return recount(view);
     }
-    if let Some(decision) = behind(view) {
+    if let Some(decision) = behind(view).or_else(|| unverified::track(view)) {
         return decision;
     }
     match &status.phase {
         Phase::Forming => {
             reconfigure(view, memory).or_else(|| settle(view)).or_else(|| ended(view)).unwrap_or_else(|| {
                 let home = &status.home;
-                let doing = view.fresh(home).map_or("nothing heard from its agent", |r| r.note.as_str());
+                let doing = view.fresh(home).map_or("nothing heard from its agent", |r| r.cause());
                 keep(format!("{home} forms the unit: {doing}"))
             })
         }

@@ -9,6 +9,7 @@ use dujiang_types::unit::{Claim, Durability, Phase, SyncSet, UnitStatus};
 
 use super::change::{Decision, change};
 use super::failover::{fail_over, owed, provable};
+use super::unverified;
 use super::view::{Memory, View, surely_not_primary};
 use crate::safety::note_failover;
 
@@ -55,7 +56,17 @@ pub(super) fn promote(view: &View, to: &DcId, reason: String, proof: Proof, by: 
         before.last_failover.clone()
     };
     let phase = Phase::Promoting { from };
-    let status = UnitStatus { epoch, home: to.clone(), phase, claims, forced: None, last_failover, ..before };
+    let unverified = unverified::after_promotion(view, to, proof == Proof::Waived);
+    let status = UnitStatus {
+        epoch,
+        home: to.clone(),
+        phase,
+        claims,
+        forced: None,
+        last_failover,
+        unverified,
+        ..before
+    };
     change(view, status, reason).go_on(OperationState::Running).by(by).decide()
 }
 
@@ -102,7 +113,9 @@ pub(super) fn ended(view: &View) -> Option<Decision> {
     let led =
         matches!(report.data, DataState::Present { primary_epoch } if primary_epoch >= Some(status.epoch));
     let over = report.revision >= view.unit.revision && led && surely_not_primary(&report.state);
-    over.then(|| fail_over(view, format!("the new primary in {} has stopped ({})", status.home, report.note)))
+    over.then(|| {
+        fail_over(view, format!("the new primary in {} has stopped ({})", status.home, report.cause()))
+    })
 }
 
 /// Promoting → electing, if the winner is lost or cannot be promoted.
@@ -119,7 +132,7 @@ pub(super) fn failed_promotion(view: &View, memory: &Memory) -> Option<Decision>
         let leads = matches!(report.state, ReplicaState::Primary { .. });
         let overdue = view.now_ms.saturating_sub(memory.phase_since_ms) > timing.promote_ms_max;
         return (overdue && !leads)
-            .then(|| fail_over(view, format!("{home} was not promoted in time ({})", report.note)));
+            .then(|| fail_over(view, format!("{home} was not promoted in time ({})", report.cause())));
     }
     let lapse_ms = memory.granted_ms(home).max(memory.phase_since_ms) + timing.lease_ms + timing.margin_ms;
     (view.now_ms > lapse_ms && (status.forced.is_some() || provable(view).is_ok()))

@@ -40,6 +40,7 @@ pub fn distrust(spec: &UnitSpec, status: &UnitStatus, reason: String, wall: Time
         reason,
         since: wall,
         conditions: status.conditions.clone(),
+        unverified: status.unverified.clone(),
     }
 }
 
@@ -70,6 +71,7 @@ pub fn born(spec: &UnitSpec, wall: Timestamp) -> UnitStatus {
         reason: "the unit was created".to_owned(),
         since: wall,
         conditions: Vec::new(),
+        unverified: Vec::new(),
     }
 }
 

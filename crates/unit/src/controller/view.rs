@@ -13,6 +13,15 @@ use crate::election::Detached;
 use crate::leadership::Before;
 use crate::safety::Surroundings;
 
+/// Delay after the second failed promotion in a row; it doubles with each further failure.
+const BACKOFF_MIN_MS: u64 = 500;
+/// Upper bound of that delay.
+const BACKOFF_MAX_MS: u64 = 30_000;
+/// A promotion counts as failed if its primary serves for less than this.
+const STABLE_MS: u64 = 2_000;
+/// The same for a primary that ends with a reported error.
+const STABLE_WITH_ERROR_MS: u64 = 60_000;
+
 /// A report and how long ago it arrived.
 #[derive(Debug, Clone)]
 pub struct Seen<R> {
@@ -35,6 +44,10 @@ pub struct Memory {
     phase_of: Option<(Phase, Epoch)>,
     not_streaming_since_ms: BTreeMap<DcId, u64>,
     pub(super) home_stopped_in_order: bool,
+    /// Consecutive promotions that did not produce a stable primary.
+    pub(super) failed_promotions: u32,
+    /// When this controller last saw a promotion in progress.
+    promoting_ms: Option<u64>,
 }
 
 impl Memory {
@@ -49,6 +62,8 @@ impl Memory {
             phase_of: None,
             not_streaming_since_ms: BTreeMap::new(),
             home_stopped_in_order: false,
+            failed_promotions: 0,
+            promoting_ms: None,
         }
     }
 
@@ -72,8 +87,15 @@ impl Memory {
             self.not_streaming_since_ms.clear();
         }
         self.observed_ms = now_ms;
+        if matches!(status.phase, Phase::Promoting { .. }) {
+            self.promoting_ms = Some(now_ms);
+        }
         let phase = (status.phase.clone(), status.epoch);
         if self.phase_of.as_ref() != Some(&phase) {
+            if status.phase == Phase::Electing {
+                let failed = self.promotion_failed(view);
+                self.failed_promotions = if failed { self.failed_promotions.saturating_add(1) } else { 0 };
+            }
             self.phase_of = Some(phase);
             self.phase_since_ms = now_ms;
         }
@@ -90,6 +112,19 @@ impl Memory {
                 self.not_streaming_since_ms.entry(dc.clone()).or_insert(now_ms);
             }
         }
+    }
+
+    /// True if the election that has just begun follows the last promotion too soon for it to count as successful.
+    fn promotion_failed(&self, view: &View) -> bool {
+        let has_error = view.fresh(&view.unit.status.home).is_some_and(|report| report.error.is_some());
+        let stable_ms = if has_error { STABLE_WITH_ERROR_MS } else { STABLE_MS };
+        self.promoting_ms.is_some_and(|at_ms| view.now_ms.saturating_sub(at_ms) < stable_ms)
+    }
+
+    /// Minimum duration of the current election. The first retry is immediate.
+    pub(super) fn backoff_ms(&self) -> u64 {
+        let Some(doublings) = self.failed_promotions.checked_sub(2) else { return 0 };
+        BACKOFF_MIN_MS.saturating_mul(2_u64.saturating_pow(doublings)).min(BACKOFF_MAX_MS)
     }
 
     pub(super) fn lost_for_ms(&self, dc: &DcId, now_ms: u64) -> u64 {

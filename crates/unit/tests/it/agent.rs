@@ -56,6 +56,7 @@ fn unit(epoch: u64, home: &str, phase: Phase) -> Unit {
             reason: "as decided".to_owned(),
             since: Timestamp::UNIX_EPOCH,
             conditions: Vec::new(),
+            unverified: Vec::new(),
         },
     }
 }

@@ -15,6 +15,8 @@ use crate::postgres::{Fit, Upstream};
 const RETRY_MIN: Duration = Duration::from_millis(50);
 /// Longest pause, soon after a change, for what only waits until somebody else is ready: that ends an outage.
 const RETRY_SOON_MAX: Duration = Duration::from_millis(100);
+/// Longest pause after a failed copy or initialization, each attempt of which loads a disk or the primary.
+const RETRY_COPY_MAX: Duration = Duration::from_secs(30);
 
 impl Task {
     /// What the machine wants now.
@@ -95,6 +97,9 @@ impl Task {
         // Looking cleans up after what has ended: it must not meet what is started now.
         cancel(&mut self.observing).await;
         cancel(&mut self.examining).await;
+        if !act::may_observe(&action) {
+            cancel(&mut self.enforcing).await;
+        }
         let until_ms = self.lease.map_or(0, |lease| lease.until_ms);
         let task = tokio::spawn(act::carry_out(self.replica.clone(), action.clone(), upstream, until_ms));
         self.running = Some(Running { action, task });
@@ -170,6 +175,7 @@ impl Task {
             Ok(Ok(outcome)) => {
                 tracing::info!(unit = %self.handle.unit, action = name, ?outcome, "done");
                 self.failed = None;
+                self.error.take_if(|error| error.starts_with(name));
                 self.soon_until = Instant::now() + SOON_FOR;
                 if matches!(running.action, Action::Promote { .. }) {
                     // It has written the fence: the first lease need not wait for a probe.
@@ -190,7 +196,19 @@ impl Task {
         };
         let again = self.failed.take().filter(|failed| failed.action == running.action);
         let soon = waits && Instant::now() < self.soon_until;
-        let most = if soon { RETRY_SOON_MAX } else { RETRY_MAX };
+        let most = match running.action {
+            _ if soon => RETRY_SOON_MAX,
+            Action::Init | Action::Clone { .. } | Action::Rebuild { .. } | Action::Rewind { .. }
+                if !waits =>
+            {
+                RETRY_COPY_MAX
+            }
+            _ => RETRY_MAX,
+        };
+        // Right after a change of home, an upstream that is not ready yet is expected.
+        if !(soon && matches!(running.action, Action::Follow { .. } | Action::Clone { .. })) {
+            self.error = Some(format!("{name} failed: {why}"));
+        }
         if again.as_ref().is_none_or(|failed| failed.why != why) {
             tracing::warn!(unit = %self.handle.unit, action = name, why, "failed; it is tried again");
         }

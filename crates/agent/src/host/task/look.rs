@@ -7,7 +7,7 @@ use dujiang_unit::agent::{self, Process};
 use dujiang_unit::lease::Held;
 use tokio::time::Instant;
 
-use super::{Joined, ROTATE_EVERY, Task, save_flushed};
+use super::{FailureStreak, Joined, ROTATE_EVERY, Task, save_flushed};
 use crate::clock::boottime_ms;
 use crate::host::act;
 use crate::postgres::Fit;
@@ -54,6 +54,10 @@ impl Task {
         match ended {
             Ok(Ok(process)) => {
                 let mut process = self.still_primary(process);
+                if self.replica.unverified().is_some() {
+                    // The state machine then applies and confirms the sync set again.
+                    self.confirmed = None;
+                }
                 if let Process::Primary { confirmed, healthy, .. } = &mut process {
                     confirmed.clone_from(&self.confirmed);
                     *healthy = boottime_ms() < self.healthy_until_ms;
@@ -72,10 +76,17 @@ impl Task {
                 }
                 self.local.health = health;
                 self.stale = false;
+                if self.is_settled() {
+                    self.error = None;
+                }
+                if matches!(self.local.process, Process::Standby { .. }) {
+                    self.probe_failures = FailureStreak::default();
+                }
             }
             Ok(Err(error)) => {
                 tracing::error!(unit = %self.handle.unit, why = error.chain(), "cannot observe the replica");
                 self.why = error.chain();
+                self.error = Some(error.chain());
             }
             Err(_) => {}
         }
@@ -121,6 +132,9 @@ impl Task {
         if self.probing.is_none() && self.is_primary() {
             wake = wake.min(self.probe_at);
         }
+        if self.may_enforce() {
+            wake = wake.min(self.enforce_at);
+        }
         if self.metering.is_none() && self.may_count() {
             wake = wake.min(self.meter_at);
         }
@@ -150,6 +164,13 @@ impl Task {
         answers && self.running.is_none()
     }
 
+    /// True if a configuration check may start: PostgreSQL runs, and no action is starting or stopping it.
+    fn may_enforce(&self) -> bool {
+        self.enforcing.is_none()
+            && self.may_observe()
+            && !matches!(self.local.process, Process::Stopped { .. })
+    }
+
     pub(super) fn is_primary(&self) -> bool {
         matches!(self.local.process, Process::Primary { .. })
     }
@@ -176,6 +197,11 @@ impl Task {
             self.meter_at = now + self.renew();
             let replica = self.replica.clone();
             self.metering = Some(tokio::spawn(async move { replica.meter().await }));
+        }
+        if self.may_enforce() && now >= self.enforce_at {
+            self.enforce_at = now + self.renew();
+            let replica = self.replica.clone();
+            self.enforcing = Some(tokio::spawn(async move { replica.enforce_configuration().await }));
         }
         if now >= self.renew_identity_at {
             self.renew_identity_at = now + RENEW_IDENTITY_EVERY;
@@ -229,6 +255,7 @@ impl Task {
     }
 
     pub(super) fn probed(&mut self, ended: Joined<()>) {
+        self.probe_failures.record("write probe", &ended);
         match ended {
             Ok(Ok(())) => {
                 self.healthy_until_ms = boottime_ms() + self.given.timing.fresh_ms;

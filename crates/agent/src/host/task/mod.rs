@@ -69,7 +69,7 @@ async fn open_and_run(
             Err(error) => {
                 let why = error.chain();
                 tracing::error!(unit = %settings.unit, why, "the replica cannot be used");
-                handle.publish(Seen { looked: true, why, ..Seen::default() });
+                handle.publish(Seen { looked: true, error: Some(why.clone()), why, ..Seen::default() });
                 given.news.notify_one();
             }
         }
@@ -110,6 +110,27 @@ struct Failed {
     again_at: Instant,
 }
 
+/// Consecutive failures of a periodic check.
+#[derive(Default)]
+struct FailureStreak {
+    count: u32,
+    /// The last error, from the second failure on: a single failure is normal while PostgreSQL stops.
+    error: Option<String>,
+}
+
+impl FailureStreak {
+    fn record(&mut self, name: &str, ended: &Joined<()>) {
+        match ended {
+            Ok(Ok(())) => *self = Self::default(),
+            Ok(Err(error)) => {
+                self.count = self.count.saturating_add(1);
+                self.error = (self.count > 1).then(|| format!("{name} failed: {}", error.chain()));
+            }
+            Err(_) => {}
+        }
+    }
+}
+
 type Joined<T> = Result<Result<T, PostgresError>, JoinError>;
 type Background<T> = Option<JoinHandle<Result<T, PostgresError>>>;
 
@@ -125,6 +146,12 @@ struct Task {
     confirmed: Option<SyncSet>,
     running: Option<Running>,
     failed: Option<Failed>,
+    /// The last failed action or observation. It outlasts the restart that follows a failed promotion.
+    error: Option<String>,
+    enforcing: Background<()>,
+    enforce_at: Instant,
+    enforce_failures: FailureStreak,
+    probe_failures: FailureStreak,
     remembering: Background<()>,
     remember_at: Instant,
     observing: Background<Process>,
@@ -177,6 +204,11 @@ impl Task {
             confirmed: None,
             running: None,
             failed: None,
+            error: None,
+            enforcing: None,
+            enforce_at: now,
+            enforce_failures: FailureStreak::default(),
+            probe_failures: FailureStreak::default(),
             remembering: None,
             remember_at: now,
             observing: None,
@@ -231,6 +263,7 @@ impl Task {
                 ended = join(&mut self.observing) => self.observed(ended),
                 ended = join_action(&mut self.running) => self.acted(ended),
                 ended = join(&mut self.probing) => self.probed(ended),
+                ended = join(&mut self.enforcing) => self.enforce_failures.record("configuration check", &ended),
                 ended = join_meter(&mut self.metering) => self.meter = ended,
                 ended = join(&mut self.examining) => self.examined(&ended),
             }
@@ -265,7 +298,9 @@ impl Task {
         if self.stale && self.reported.is_some() {
             return;
         }
+        let errors = [&self.error, &self.probe_failures.error, &self.enforce_failures.error];
         let seen = Seen {
+            error: errors.into_iter().find_map(Clone::clone),
             looked: self.looked,
             local: Some(self.local.clone()),
             why: self.why.clone(),
@@ -390,6 +425,9 @@ mod tests {
             replayed: None,
             promised_ms: flushed,
             note: String::new(),
+            error: None,
+            drift: Vec::new(),
+            unverified: None,
         }
     }
 

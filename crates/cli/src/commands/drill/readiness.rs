@@ -195,6 +195,7 @@ fn report(began: Timestamp, scope: &Scope, looked: &[Looked]) -> Report {
         looked.takeover.checks.iter().map(move |check| Verdict {
             name: format!("{place}: {}", check.aspect),
             holds: Some(check.holds),
+            unknown: false,
             detail: check.detail.clone(),
         })
     });

@@ -72,6 +72,7 @@ pub fn print(report: &Report, paint: Paint) -> Result<(), Failure> {
         let verdict = match rule.holds {
             Some(true) => paint.green("allows it"),
             Some(false) => paint.red("refuses"),
+            None if rule.unknown => paint.red("unknown"),
             None => "not asked".to_owned(),
         };
         output::line(format_args!("rule {} {verdict}: {}", rule.name, rule.detail))?;

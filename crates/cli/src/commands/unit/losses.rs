@@ -1,10 +1,15 @@
 //! `dujiang unit losses UNIT`
 
+use std::path::PathBuf;
+
 use dujiang_testkit::losses::{self, Acknowledged, Answers, Lost, Proposal};
 use dujiang_testkit::platform::Platform;
 use dujiang_testkit::verify::UnitSource;
 use dujiang_types::UnitId;
+use dujiang_types::loss::Losses;
+use dujiang_types::unit::Unit;
 
+use crate::client::Client;
 use crate::commands::load;
 use crate::context::Context;
 use crate::failure::Failure;
@@ -17,6 +22,7 @@ use crate::table::{Cell, Table, Tone};
 When an old home returns with a log that differs, what only it has is written down before any of it is
 discarded. Here it is compared with what clients were told (the gateways' journals) and with the books as they
 are now: what a client has sent again since is not lost. Needs the platform's folder, and the unit's database.
+An interval whose commits can be neither proven replicated nor listed is reported as unknown.
 
 Examples:
   dujiang unit losses unit-1
@@ -55,17 +61,46 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         books.map_err(|e| Failure::because("the books cannot be read", &e))
     })?;
     let lost = losses::compare(&manifests, &answers, &books);
-    for (file, manifest) in &manifests {
-        if let Some(why) = &manifest.incomplete {
-            eprintln!("{} is not complete: {why}", file.display());
+    let record = context
+        .block_on(async { Client::of(context)?.get::<Unit>(&format!("/v1/units/{}", args.unit)).await });
+    let gaps = gaps(record, &manifests);
+    for gap in &gaps {
+        match args.output {
+            Shape::Table => output::line(format_args!("unknown: {gap}"))?,
+            Shape::Json | Shape::Csv => eprintln!("unknown: {gap}"),
         }
     }
     match args.output {
-        Shape::Json => output::json(&lost),
+        Shape::Json => output::json(&serde_json::json!({ "lost": lost, "unknown": gaps })),
         Shape::Csv => output::bytes(losses::csv(&lost).as_bytes()),
+        Shape::Table if lost.is_empty() && !gaps.is_empty() => Ok(()),
         Shape::Table if lost.is_empty() => output::line(format_args!("nothing of {} was lost", args.unit)),
         Shape::Table => output::bytes(table(&lost).render(Paint::stdout()).as_bytes()),
     }
+}
+
+/// Reasons why the list of lost transfers may be incomplete. A former primary's manifest accounts for its epoch.
+fn gaps(record: Result<Unit, Failure>, manifests: &[(PathBuf, Losses)]) -> Vec<String> {
+    let mut gaps = Vec::new();
+    match record {
+        Ok(unit) => {
+            for interval in &unit.status.unverified {
+                if !manifests
+                    .iter()
+                    .any(|(_, found)| found.dc == interval.dc && found.epoch == Some(interval.epoch))
+                {
+                    gaps.push(interval.to_string());
+                }
+            }
+        }
+        Err(failure) => gaps.push(format!("the unit's record cannot be read: {}", failure.message())),
+    }
+    for (file, manifest) in manifests {
+        gaps.extend(
+            manifest.incomplete.iter().map(|why| format!("{} is not complete: {why}", file.display())),
+        );
+    }
+    gaps
 }
 
 fn table(lost: &[Lost]) -> Table {

@@ -2,6 +2,7 @@
 
 mod alone;
 mod authentication;
+mod drift;
 mod drills;
 mod figures;
 mod garbage;

@@ -2,6 +2,7 @@
 
 mod again;
 mod alone;
+mod durability;
 mod health;
 mod readiness;
 mod restored;
@@ -65,6 +66,7 @@ fn unit(epoch: u64, home: &str, phase: Phase, claims: Vec<Claim>) -> Unit {
             reason: String::new(),
             since: Timestamp::UNIX_EPOCH,
             conditions: Vec::new(),
+            unverified: Vec::new(),
         },
     }
 }
@@ -84,6 +86,9 @@ fn report(state: ReplicaState, primary_epoch: Option<u64>, position: Option<Posi
         replayed: position.map(|p| p.flushed),
         promised_ms: 0,
         note: String::new(),
+        error: None,
+        drift: Vec::new(),
+        unverified: None,
     }
 }
 
