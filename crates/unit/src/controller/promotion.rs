@@ -27,7 +27,7 @@ pub(super) fn promote(view: &View, to: &DcId, reason: String, proof: Proof, by: 
     let mut before = view.unit.status.clone();
     // An election has raised the epoch already; a move raises it here.
     let epoch = if before.phase == Phase::Electing { before.epoch } else { before.epoch.next() };
-    if proof == Proof::Waived {
+    if proof == Proof::Waived || unverified::abandoned_by(view, to).is_some() {
         before.unproven_epoch = Some(epoch);
     }
     let from = before.home.clone();

@@ -44,6 +44,7 @@ fn loss_is_unknown_unless_the_overridden_primary_wins_the_election() {
         let rule = change.operations[0].step.rules.iter().find(|rule| rule.name == "nothing-lost").unwrap();
         assert_eq!((rule.holds, rule.unknown), (returns.then_some(true), !returns));
         assert_eq!(change.status.unverified[0].until.is_none(), returns);
+        assert_eq!(change.status.unproven_epoch.is_none(), returns);
     }
 }
 
