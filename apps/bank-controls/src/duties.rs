@@ -7,6 +7,8 @@ use crate::limits::{Decision, Refusal, Role};
 pub enum Duty {
     /// Documents, relations and states of customers.
     Customers,
+    /// Relations that let their holder operate a customer's accounts.
+    Mandates,
     /// Opening accounts, and steps of their life that move no money.
     Accounts,
     /// Giving a loan up.
@@ -21,13 +23,21 @@ pub enum Duty {
 
 impl Duty {
     /// All of them, in the order of the table.
-    pub const ALL: [Self; 6] =
-        [Self::Customers, Self::Accounts, Self::WriteOffs, Self::Catalog, Self::Staff, Self::BusinessDay];
+    pub const ALL: [Self; 7] = [
+        Self::Customers,
+        Self::Mandates,
+        Self::Accounts,
+        Self::WriteOffs,
+        Self::Catalog,
+        Self::Staff,
+        Self::BusinessDay,
+    ];
 
     /// As it is called in the table.
     pub fn name(self) -> &'static str {
         match self {
             Self::Customers => "customers",
+            Self::Mandates => "mandates",
             Self::Accounts => "accounts",
             Self::WriteOffs => "write-offs",
             Self::Catalog => "catalog",
@@ -40,6 +50,7 @@ impl Duty {
     pub fn roles(self) -> (Role, Option<Role>) {
         match self {
             Self::Customers | Self::Accounts => (Role::Teller, None),
+            Self::Mandates => (Role::Teller, Some(Role::SeniorTeller)),
             Self::WriteOffs => (Role::BranchManager, Some(Role::HeadOffice)),
             Self::Catalog | Self::Staff => (Role::HeadOffice, Some(Role::HeadOffice)),
             Self::BusinessDay => (Role::HeadOffice, None),

@@ -7,9 +7,7 @@ use axum::extract::{Path, State};
 use dujiang_bank_parties::state::{Life, PartyAct, PartyState};
 use dujiang_bank_parties::{BranchId, MemberId};
 use dujiang_routing::{AccountNumber, slot_of};
-use dujiang_sdk::{
-    Code, Failure, Outcome, Parameters, Problem, Rejection, Reply, Transaction, UnitContext, Work, Write,
-};
+use dujiang_sdk::{Code, Failure, Outcome, Parameters, Problem, Rejection, Reply, Transaction, Work, Write};
 use dujiang_types::{Currency, Money};
 use http::StatusCode;
 use jiff::Timestamp;
@@ -18,12 +16,13 @@ use tokio_postgres::Row;
 use utoipa::{IntoParams, ToSchema};
 use uuid::Uuid;
 
+use crate::access::Access;
 use crate::catalog::Offer;
 use crate::end_of_day::charge_opening;
-use crate::general_ledger::CENTRE;
 use crate::input::of_word;
 use crate::ledger::PostingKind;
-use crate::officers::{self, OfficerOrder, Task, Token, members};
+use crate::officers::{OfficerOrder, Task, members};
+use crate::policy::{CENTRE, Owner};
 use crate::{Bank, catalog, customers, input};
 
 /// Accounts of one customer: they are listed without pages.
@@ -49,7 +48,7 @@ const PAY_INTEREST: &str = "
     INSERT INTO payees (account, paid_to)
     SELECT payer.account, payee.account FROM accounts AS payer
         JOIN accounts AS payee ON payee.member = payer.member AND payee.currency = payer.currency
-    WHERE payer.account = $1 AND payee.account = $2 AND payee.state <> 'closed' FOR SHARE OF payee
+    WHERE payer.account = $1 AND payee.account = $2 AND payee.state <> 'closed' AND payee.blocks & 3 = 0 FOR SHARE OF payee
     RETURNING 1";
 const FIND: &str = "SELECT account, customer, currency, product, product_version, state, limit_minor, balance_minor FROM accounts WHERE account = $1";
 const ENTRIES: &str = "
@@ -125,6 +124,10 @@ impl Account {
         &self.account
     }
 
+    pub(crate) fn owner(&self) -> Owner {
+        Owner { customer: Some(self.customer.clone()), member: Some(self.member.clone()) }
+    }
+
     pub(crate) fn of(row: &Row) -> Result<Self, Failure> {
         let currency = currency_of(row)?;
         Ok(Self {
@@ -168,7 +171,7 @@ pub(crate) struct Opening {
     limit_minor: i64,
     product: String,
     cohort: String,
-    interest_to: Option<AccountNumber>,
+    pub(crate) interest_to: Option<AccountNumber>,
     /// True if only identified customers open accounts.
     identify: bool,
 }
@@ -197,7 +200,7 @@ impl Opening {
     }
 
     /// True if only the bank's own staff gives that: credit, and products for a few.
-    fn is_a_favour(&self) -> bool {
+    pub(crate) fn is_a_favour(&self) -> bool {
         self.limit_minor < 0 || !self.cohort.is_empty()
     }
 }
@@ -272,7 +275,7 @@ async fn pay_interest(
         Some(_) if offer.compounds => refused("its interest joins the balance: leave interest_to out"),
         Some(to) => match tx.query_opt(PAY_INTEREST, &[&account, &to.to_string()]).await? {
             Some(_) => Ok(()),
-            None => refused("interest_to is an open account of the same unit, member and currency"),
+            None => refused("interest_to is an open current account of the same unit, member and currency"),
         },
     }
 }
@@ -282,7 +285,7 @@ fn one(row: Option<Row>) -> Result<i64, Failure> {
     Ok(row.try_get(0)?)
 }
 
-/// Opens an account. Once the bank has officers, one with an overdraft or for a cohort takes one.
+/// Opens an account. An overdraft or a cohort also requires the scope `credit:write`.
 #[utoipa::path(
     post, path = "/v1/customers/{customer}/accounts", tag = "accounts", request_body = AccountRequest,
     params(
@@ -298,17 +301,13 @@ fn one(row: Option<Row>) -> Result<i64, Failure> {
 )]
 pub(crate) async fn open_account(
     State(bank): State<Arc<Bank>>,
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(customer): Path<String>,
     write: Write<AccountRequest>,
 ) -> Result<Reply, Rejection> {
-    input::own_customer(&context, &customer)?;
+    input::own_customer(&access, &customer)?;
     let opening = Opening::new(customer, write.body, bank.identify)?;
-    if token.is_there() || opening.is_a_favour() {
-        return Ok(officers::order(&context, token, &write.key, Task::Opening(Box::new(opening))).await?);
-    }
-    Ok(context.once(&write.key, &opening).await?)
+    Ok(access.order(&write.key, Task::Opening(Box::new(opening))).await?)
 }
 
 pub(crate) fn not_found(account: AccountNumber) -> Failure {
@@ -326,12 +325,11 @@ pub(crate) fn not_found(account: AccountNumber) -> Failure {
     ),
 )]
 pub(crate) async fn get_account(
-    State(bank): State<Arc<Bank>>,
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
 ) -> Result<Json<Account>, Rejection> {
-    let account = input::own_account(&context, &account)?;
-    Ok(Json(bank.balances.submit(&context, account).await?))
+    let account = input::own_account(&access, &account)?;
+    Ok(Json(access.account(account).await?))
 }
 
 /// Which entries.
@@ -426,7 +424,7 @@ impl Work for List {
     ),
 )]
 pub(crate) async fn list_entries(
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
     Parameters(page): Parameters<Page>,
 ) -> Result<Json<Entries>, Rejection> {
@@ -434,7 +432,7 @@ pub(crate) async fn list_entries(
     if !(1..=PAGE_MAX).contains(&limit) {
         return Err(Rejection::new(Code::RequestInvalid, format!("limit is from 1 to {PAGE_MAX}")));
     }
-    let account = input::own_account(&context, &account)?;
+    let account = input::own_account(&access, &account)?;
     let work = List { account, before: page.before.unwrap_or(i64::MAX), limit };
-    Ok(Json(context.read(&work).await?))
+    Ok(Json(access.read(&work).await?))
 }

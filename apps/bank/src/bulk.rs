@@ -1,21 +1,21 @@
 //! Thousands of transfers in one request, each with its own key and its own outcome.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use axum::Json;
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use axum::http::{HeaderMap, HeaderValue};
-use dujiang_sdk::{Code, Failure, Keyed, Problem, Rejection, UnitContext, check_key};
+use dujiang_sdk::{Code, Failure, Keyed, Problem, Rejection, check_key};
 use dujiang_types::api::HEADER_WRITTEN;
 use dujiang_types::loss::ID_PREFIX;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use uuid::Uuid;
 
-use crate::Bank;
-use crate::engine::{Answer, Order, Receipt};
+use crate::access::{Access, Submission};
+use crate::engine::{Order, Receipt};
 use crate::input::{self, Amount};
+use crate::officers::OfficerOrder;
 use crate::transfers::TransferRequest;
 
 /// Most transfers of a request: a second of a busy unit.
@@ -73,37 +73,48 @@ pub(crate) struct BulkOutcome {
     /// If it is not, or if that is not known.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     problem: Option<Problem>,
+    /// If it waits for a second officer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    order: Option<Box<OfficerOrder>>,
 }
 
 impl BulkOutcome {
-    fn of(key: String, answer: Result<Answer, Problem>) -> Self {
+    fn of(key: String, answer: Result<Submission, Problem>) -> Self {
         let (outcome, replayed) = match answer {
-            Ok(answer) => (answer.outcome, answer.replayed),
+            Ok(Submission::Decided(answer)) => (answer.outcome, answer.replayed),
+            Ok(Submission::Pending { order, replayed }) => {
+                return Self { key, status: 202, replayed, receipt: None, problem: None, order: Some(order) };
+            }
             Err(problem) => (Err(problem), false),
         };
         match outcome {
             Ok(receipt) => {
                 let status = receipt.status().as_u16();
-                Self { key, status, replayed, receipt: Some(receipt), problem: None }
+                Self { key, status, replayed, receipt: Some(receipt), problem: None, order: None }
             }
-            Err(problem) => {
-                Self { key, status: problem.status, replayed, receipt: None, problem: Some(problem) }
-            }
+            Err(problem) => Self {
+                key,
+                status: problem.status,
+                replayed,
+                receipt: None,
+                problem: Some(problem),
+                order: None,
+            },
         }
     }
 }
 
 impl BulkTransfer {
     /// The order it is; a transfer that is none harms no other.
-    fn order(self, context: &UnitContext, payer: &str) -> (String, Result<Order, Problem>) {
+    fn order(self, access: &Access, payer: &str) -> (String, Result<Order, Problem>) {
         let request = TransferRequest { to: self.to, amount: self.amount, text: self.text, value_day: None };
         let order = check_key(&self.key).and_then(|key| {
             let from = input::account(self.from.as_deref().unwrap_or(payer))?;
-            context.require(from.slot()).map_err(|_| {
+            access.require(from.slot()).map_err(|_| {
                 let detail = "send it in a request of its own, or with others of its payer's unit";
                 Problem::new(Code::AccountElsewhere, detail)
             })?;
-            request.order(context.unit(), key, from)
+            request.order(access.unit(), &access.scoped_key(key), from)
         });
         (self.key, order)
     }
@@ -126,19 +137,18 @@ impl BulkTransfer {
     ),
 )]
 pub(crate) async fn transfer_all(
-    State(bank): State<Arc<Bank>>,
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
     write: Keyed<BulkRequest, BYTES_MAX>,
 ) -> Result<(HeaderMap, Json<BulkOutcomes>), Rejection> {
-    input::own_account(&context, &account)?;
+    input::own_account(&access, &account)?;
     let transfers = write.body.transfers;
     if !(1..=TRANSFERS_MAX).contains(&transfers.len()) {
         return Err(Rejection::new(Code::RequestInvalid, format!("1 to {TRANSFERS_MAX} transfers")));
     }
     let (keys, orders): (Vec<_>, Vec<_>) =
-        transfers.into_iter().map(|transfer| transfer.order(&context, &account)).unzip();
-    let (written, answers) = submit_each(&bank, &context, orders).await?;
+        transfers.into_iter().map(|transfer| transfer.order(&access, &account)).unzip();
+    let (written, answers) = submit_each(&access, orders).await?;
     let outcomes = keys.into_iter().zip(answers).map(|(key, answer)| BulkOutcome::of(key, answer));
     Ok((written, Json(BulkOutcomes { outcomes: outcomes.collect() })))
 }
@@ -147,10 +157,9 @@ pub(crate) async fn transfer_all(
 ///
 /// With the answers comes the header by which gateways write down what was done: the orders' keys are in no header.
 pub(crate) async fn submit_each(
-    bank: &Bank,
-    context: &UnitContext,
+    access: &Access,
     orders: Vec<Result<Order, Problem>>,
-) -> Result<(HeaderMap, Vec<Result<Answer, Problem>>), Rejection> {
+) -> Result<(HeaderMap, Vec<Result<Submission, Problem>>), Rejection> {
     let mut submitted = Vec::with_capacity(orders.len());
     let mut ids = alike();
     let places: Vec<Option<Problem>> = orders
@@ -162,7 +171,7 @@ pub(crate) async fn submit_each(
             })
         })
         .collect();
-    let answers = bank.orders.submit_all(context, submitted).await;
+    let answers = access.submit_all(submitted).await?;
     nothing_done(&places, &answers)?;
     let written = written(&answers);
     let mut answers = answers.into_iter();
@@ -189,9 +198,12 @@ fn alike() -> impl Iterator<Item = Uuid> {
 }
 
 /// What the ids begin with of all that is done, unless it is not known of something.
-fn written(answers: &[Result<Answer, Failure>]) -> HeaderMap {
+fn written(answers: &[Result<Submission, Failure>]) -> HeaderMap {
     let mut headers = HeaderMap::new();
-    let receipts = answers.iter().filter_map(|answer| answer.as_ref().ok()?.outcome.as_ref().ok());
+    let receipts = answers.iter().filter_map(|answer| match answer {
+        Ok(Submission::Decided(answer)) => answer.outcome.as_ref().ok(),
+        _ => None,
+    });
     let beginnings: BTreeSet<u128> =
         receipts.map(|receipt| receipt.posting.as_u128() >> COUNT_BITS).collect();
     let is_known = !answers.iter().any(|answer| matches!(answer, Err(Failure::Unknown { .. })));
@@ -210,7 +222,10 @@ fn written(answers: &[Result<Answer, Failure>]) -> HeaderMap {
 }
 
 /// If it is certain that no transfer was done, the request is answered so: whoever forwards it may send it again.
-fn nothing_done(places: &[Option<Problem>], answers: &[Result<Answer, Failure>]) -> Result<(), Rejection> {
+fn nothing_done(
+    places: &[Option<Problem>],
+    answers: &[Result<Submission, Failure>],
+) -> Result<(), Rejection> {
     let mut first = None;
     for answer in answers {
         match answer {
@@ -227,11 +242,12 @@ fn nothing_done(places: &[Option<Problem>], answers: &[Result<Answer, Failure>])
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::engine::Answer;
     use crate::ledger::{PostingKind, PostingState};
 
-    fn done(posting: Uuid) -> Answer {
+    fn done(posting: Uuid) -> Submission {
         let receipt = Receipt { posting, kind: PostingKind::Transfer, state: PostingState::Completed };
-        Answer { outcome: Ok(receipt), replayed: false }
+        Submission::Decided(Answer { outcome: Ok(receipt), replayed: false })
     }
 
     #[test]

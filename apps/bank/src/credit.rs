@@ -7,18 +7,19 @@ use dujiang_bank_rules::product::Kind;
 use dujiang_bank_rules::terms::Fixing;
 use dujiang_bank_rules::{RateRule, Settlement};
 use dujiang_routing::AccountNumber;
-use dujiang_sdk::{Code, Failure, Outcome, Problem, Rejection, Reply, Transaction, UnitContext, Work, Write};
+use dujiang_sdk::{Code, Failure, Outcome, Problem, Rejection, Reply, Transaction, Work, Write};
 use dujiang_types::Money;
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use uuid::Uuid;
 
+use crate::access::Access;
 use crate::catalog::{self, Catalog};
 use crate::end_of_day::OpenLoan;
 use crate::input::{self, Amount};
 use crate::lending::{PaidOut, begin};
-use crate::officers::{self, OfficerOrder, Task, Token};
+use crate::officers::{OfficerOrder, Task};
 use crate::origin::Origin;
 
 /// Revolving credit to be opened.
@@ -98,10 +99,10 @@ impl Work for OpenCredit {
     }
 }
 
-/// Opens revolving credit beside a current account: it is drawn into it, and what is due is collected from it. Once the
-/// account's member has officers it takes one.
+/// Opens revolving credit beside a current account: it is drawn into it, and what is due is collected from it.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/credit-lines", tag = "loans", request_body = CreditRequest,
+    operation_id = "open_credit_line",
     params(
         ("account" = String, Path, description = "Account number of the current account"),
         ("Idempotency-Key" = String, Header, description = "Fresh for every new write"),
@@ -114,16 +115,15 @@ impl Work for OpenCredit {
     ),
 )]
 pub(crate) async fn open(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(account): Path<String>,
     write: Write<CreditRequest>,
 ) -> Result<Reply, Rejection> {
     let limit = write.body.limit.check()?;
     input::product(&write.body.product)?;
-    let origin = input::own_account(&context, &account)?;
+    let origin = input::own_account(&access, &account)?;
     let task = Task::CreditLine(OpenCredit { origin, product: write.body.product, limit });
-    Ok(officers::order(&context, token, &write.key, task).await?)
+    Ok(access.order(&write.key, task).await?)
 }
 
 /// Credit to be drawn.
@@ -143,9 +143,9 @@ pub(crate) struct DrawnNow {
     drawn: Money,
 }
 
-struct Draw {
-    account: AccountNumber,
-    amount: Money,
+pub(crate) struct Draw {
+    pub(crate) account: AccountNumber,
+    pub(crate) amount: Money,
 }
 
 impl Work for Draw {
@@ -170,22 +170,24 @@ impl Work for Draw {
 /// Draws revolving credit into its current account, up to what was granted. Nothing may be due.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/draws", tag = "loans", request_body = DrawRequest,
+    operation_id = "draw_credit",
     params(
         ("account" = String, Path, description = "Account number of the credit"),
         ("Idempotency-Key" = String, Header, description = "Fresh for every new write"),
     ),
     responses(
         (status = 201, description = "Drawn", body = DrawnNow),
+        (status = 202, description = "Waits for another officer", body = OfficerOrder),
         (status = "4XX", description = "Refused", body = Problem, content_type = "application/problem+json"),
         (status = "5XX", description = "Not done, or not known", body = Problem, content_type = "application/problem+json"),
     ),
 )]
 pub(crate) async fn draw(
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
     write: Write<DrawRequest>,
 ) -> Result<Reply, Rejection> {
     let amount = write.body.amount.check()?;
-    let account = input::own_account(&context, &account)?;
-    Ok(context.once(&write.key, &Draw { account, amount }).await?)
+    let account = input::own_account(&access, &account)?;
+    Ok(access.order(&write.key, Task::Draw { account, amount }).await?)
 }

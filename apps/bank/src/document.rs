@@ -2,7 +2,13 @@
 
 use utoipa::openapi::path::Operation;
 use utoipa::openapi::schema::{ObjectBuilder, Type};
+use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{OpenApi, PathItem, RefOr, Schema};
+
+use crate::policy::Scope;
+
+/// Name of the security scheme.
+const BEARER: &str = "bearer";
 
 /// What parameters have to look like, by their names.
 const FORMS: [(&str, &str); 7] = [
@@ -15,10 +21,19 @@ const FORMS: [(&str, &str); 7] = [
     ("day", "^[0-9]{4}-[0-9]{2}-[0-9]{2}$"),
 ];
 
-/// Says the form of parameters that mean the same everywhere.
+/// Adds the security scheme, each operation's scope, and the format of common parameters.
 pub(crate) fn complete(mut document: OpenApi) -> OpenApi {
-    for item in document.paths.paths.values_mut() {
-        for operation in operations(item) {
+    let description = "OAuth 2 access token with the claims `sub`, `scope`, `principal_type` and `member`.";
+    let bearer =
+        HttpBuilder::new().scheme(HttpAuthScheme::Bearer).bearer_format("JWT").description(Some(description));
+    document
+        .components
+        .get_or_insert_default()
+        .add_security_scheme(BEARER, SecurityScheme::Http(bearer.build()));
+    for (route, item) in &mut document.paths.paths {
+        for (method, operation) in operations(item) {
+            let scope = Scope::of_endpoint(method, route).map(Scope::name);
+            operation.security = Some(vec![SecurityRequirement::new(BEARER, scope)]);
             for parameter in operation.parameters.iter_mut().flatten() {
                 let RefOr::T(parameter) = parameter else { continue };
                 let form = FORMS.iter().find(|(name, _)| *name == parameter.name);
@@ -32,6 +47,8 @@ pub(crate) fn complete(mut document: OpenApi) -> OpenApi {
     document
 }
 
-fn operations(item: &mut PathItem) -> impl Iterator<Item = &mut Operation> {
-    [&mut item.get, &mut item.put, &mut item.post, &mut item.delete, &mut item.patch].into_iter().flatten()
+fn operations(item: &mut PathItem) -> impl Iterator<Item = (&'static str, &mut Operation)> {
+    let all = [&mut item.get, &mut item.put, &mut item.post, &mut item.delete, &mut item.patch];
+    let methods = ["GET", "PUT", "POST", "DELETE", "PATCH"].into_iter().zip(all);
+    methods.filter_map(|(method, operation)| Some((method, operation.as_mut()?)))
 }

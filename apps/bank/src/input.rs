@@ -1,7 +1,7 @@
 //! What clients send, checked.
 
 use dujiang_routing::{AccountNumber, slot_of};
-use dujiang_sdk::{Code, Failure, Problem, UnitContext};
+use dujiang_sdk::{Code, Failure, Problem, Unit, UnitContext};
 use dujiang_types::{Currency, Money, MoneyError, Slot};
 use jiff::civil::Date;
 use serde::de::DeserializeOwned;
@@ -67,18 +67,36 @@ pub(crate) fn account(text: &str) -> Result<AccountNumber, Problem> {
     })
 }
 
+/// The unit that a request was routed to, without access to its data.
+pub(crate) struct Routing(UnitContext);
+
+impl Routing {
+    pub(crate) fn new(context: UnitContext) -> Self {
+        Self(context)
+    }
+
+    pub(crate) fn unit(&self) -> &Unit {
+        self.0.unit()
+    }
+
+    /// See [`UnitContext::require`].
+    pub(crate) fn require(&self, slot: Slot) -> Result<(), Failure> {
+        self.0.require(slot)
+    }
+}
+
 /// An account of the path: well formed, and one of the unit the request was routed to.
-pub(crate) fn own_account(context: &UnitContext, text: &str) -> Result<AccountNumber, Failure> {
+pub(crate) fn own_account(routing: &Routing, text: &str) -> Result<AccountNumber, Failure> {
     let number = account(text).map_err(Failure::Refused)?;
-    context.require(number.slot())?;
+    routing.require(number.slot())?;
     Ok(number)
 }
 
 /// A customer of the path: well formed, and one of the unit the request was routed to.
-pub(crate) fn own_customer(context: &UnitContext, text: &str) -> Result<Slot, Failure> {
+pub(crate) fn own_customer(routing: &Routing, text: &str) -> Result<Slot, Failure> {
     customer_number(text).map_err(Failure::Refused)?;
     let slot = slot_of(text.as_bytes());
-    context.require(slot)?;
+    routing.require(slot)?;
     Ok(slot)
 }
 

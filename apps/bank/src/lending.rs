@@ -9,7 +9,7 @@ use dujiang_bank_rules::loan::schedule::{LoanTerms, Method, schedule};
 use dujiang_bank_rules::product::{Kind, TermLoan};
 use dujiang_bank_rules::{Rate, RateSource};
 use dujiang_routing::AccountNumber;
-use dujiang_sdk::{Code, Failure, Outcome, Problem, Rejection, Reply, Transaction, UnitContext, Work, Write};
+use dujiang_sdk::{Code, Failure, Outcome, Problem, Rejection, Reply, Transaction, Work, Write};
 use dujiang_types::Money;
 use http::StatusCode;
 use jiff::civil::Date;
@@ -17,12 +17,13 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use uuid::Uuid;
 
+use crate::access::Access;
 use crate::accounts::{currency_of, not_found};
 use crate::catalog::{self, Catalog};
 use crate::end_of_day::{books, failed, key, place, write_credit, write_new};
 use crate::input::{self, Amount, word_of};
 use crate::ledger::{Accounts, Draft, Leg, PostingKind, read_conditions};
-use crate::officers::{self, OfficerOrder, Task, Token};
+use crate::officers::{OfficerOrder, Task};
 use crate::origin::Origin;
 
 const AGREE: &str = "
@@ -186,9 +187,10 @@ pub(crate) async fn begin(
     write_new(tx, &state.dues.iter().map(|due| (loan, due)).collect::<Vec<_>>()).await
 }
 
-/// Draws a loan into a deposit, from which it will be repaid. Once the deposit's member has officers it takes one.
+/// Draws a loan into a deposit, from which it will be repaid.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/loans", tag = "loans", request_body = LoanRequest,
+    operation_id = "disburse_loan",
     params(
         ("account" = String, Path, description = "Account number of the deposit"),
         ("Idempotency-Key" = String, Header, description = "Fresh for every new write"),
@@ -201,17 +203,16 @@ pub(crate) async fn begin(
     ),
 )]
 pub(crate) async fn draw(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(account): Path<String>,
     write: Write<LoanRequest>,
 ) -> Result<Reply, Rejection> {
     let amount = write.body.amount.check()?;
     input::product(&write.body.product)?;
-    let deposit = input::own_account(&context, &account)?;
+    let deposit = input::own_account(&access, &account)?;
     let LoanRequest { product, method, months, .. } = write.body;
     let task = Task::Loan(Lend { deposit, product, amount, method, months });
-    Ok(officers::order(&context, token, &write.key, task).await?)
+    Ok(access.order(&write.key, task).await?)
 }
 
 /// A loan.
@@ -327,10 +328,7 @@ impl Work for Get {
         (status = "5XX", description = "Not available", body = Problem, content_type = "application/problem+json"),
     ),
 )]
-pub(crate) async fn get_loan(
-    context: UnitContext,
-    Path(account): Path<String>,
-) -> Result<Json<Loan>, Rejection> {
-    let account = input::own_account(&context, &account)?;
-    Ok(Json(context.read(&Get(account)).await?))
+pub(crate) async fn get_loan(access: Access, Path(account): Path<String>) -> Result<Json<Loan>, Rejection> {
+    let account = input::own_account(&access, &account)?;
+    Ok(Json(access.read(&Get(account)).await?))
 }

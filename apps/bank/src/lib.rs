@@ -3,6 +3,7 @@
 //! Double entry: every posting has two or more entries that sum to zero per currency. A transfer across units goes
 //! through the account `in_transit` of either unit, so that the sum over all units is zero at every moment.
 
+mod access;
 mod accounts;
 mod audited;
 mod back_dated;
@@ -28,6 +29,7 @@ mod officers;
 mod origin;
 mod other_units;
 mod parties;
+mod policy;
 mod postings;
 mod recalls;
 mod receivables;
@@ -45,7 +47,8 @@ use std::sync::Arc;
 
 use axum::Router;
 use dujiang_sdk::{
-    Application, Failure, Message, MessageOutcome, Migration, Together, Transaction, Unit, UnitContext,
+    Application, Claims, Failure, Message, MessageOutcome, Migration, Together, Transaction, Unit,
+    UnitContext,
 };
 use jiff::civil::{Date, Time};
 use prometheus_client::registry::Registry;
@@ -94,6 +97,7 @@ const MIGRATIONS: &[Migration] = &[
     Migration { component: "bank", version: 33, sql: include_str!("sql/033_unidentified.sql") },
     Migration { component: "bank", version: 34, sql: include_str!("sql/034_checks.sql") },
     Migration { component: "bank", version: 35, sql: include_str!("sql/035_books.sql") },
+    Migration { component: "bank", version: 36, sql: include_str!("sql/036_principals.sql") },
 ];
 
 /// Batches of a unit under way at a time: while one waits for its commit the other works.
@@ -244,6 +248,10 @@ impl Application for Bank {
     const KEY: &'static str = "
         SELECT 1 FROM postings WHERE idempotency_key = $1
         UNION ALL SELECT 1 FROM holds WHERE idempotency_key = $1";
+
+    fn caller(claims: &Claims) -> String {
+        policy::caller_name(claims)
+    }
 
     fn migrations(&self) -> &'static [Migration] {
         self.migrations

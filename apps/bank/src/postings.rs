@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::Path;
 use dujiang_bank_parties::state::Act;
 use dujiang_routing::AccountNumber;
-use dujiang_sdk::{Code, Failure, Outcome, Problem, Rejection, Reply, Transaction, UnitContext, Work, Write};
+use dujiang_sdk::{Code, Failure, Outcome, Problem, Rejection, Reply, Transaction, Work, Write};
 use dujiang_types::Money;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -12,12 +12,13 @@ use tokio_postgres::Row;
 use utoipa::ToSchema;
 use uuid::Uuid;
 
+use crate::access::Access;
 use crate::accounts::{created_at, currency_of, number_of};
 use crate::engine::Receipt;
 use crate::exchange;
 use crate::input;
 use crate::ledger::{Accounts, CASH, Draft, Leg, PostingKind, PostingState};
-use crate::officers::{self, Task, Token};
+use crate::officers::Task;
 use crate::recalls::{self, Recall};
 use crate::transfers::Accepted;
 
@@ -157,12 +158,12 @@ impl Work for Get {
     ),
 )]
 pub(crate) async fn get_posting(
-    context: UnitContext,
+    access: Access,
     Path((account, posting)): Path<(String, String)>,
 ) -> Result<Json<Posting>, Rejection> {
-    let account = input::own_account(&context, &account)?;
+    let account = input::own_account(&access, &account)?;
     let posting = input::posting(&posting)?;
-    Ok(Json(context.read(&Get { account, posting }).await?))
+    Ok(Json(access.read(&Get { account, posting }).await?))
 }
 
 /// A reversal.
@@ -256,14 +257,13 @@ impl Work for Reverse<'_> {
     ),
 )]
 pub(crate) async fn reverse(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path((account, posting)): Path<(String, String)>,
     write: Write<ReversalRequest>,
 ) -> Result<Reply, Rejection> {
     let text = input::text(&write.body.text)?;
-    let account = input::own_account(&context, &account)?;
+    let account = input::own_account(&access, &account)?;
     let posting = input::posting(&posting)?;
     let task = Task::Reversal { account, posting, text: text.to_owned() };
-    Ok(officers::order(&context, token, &write.key, task).await?)
+    Ok(access.order(&write.key, task).await?)
 }

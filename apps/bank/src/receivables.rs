@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::Path;
 use dujiang_routing::AccountNumber;
-use dujiang_sdk::{Failure, Problem, Rejection, Transaction, UnitContext, Work};
+use dujiang_sdk::{Failure, Problem, Rejection, Transaction, Work};
 use dujiang_types::Money;
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
@@ -11,6 +11,7 @@ use tokio_postgres::Row;
 use utoipa::ToSchema;
 use uuid::Uuid;
 
+use crate::access::Access;
 use crate::accounts::currency_of;
 use crate::input;
 
@@ -62,6 +63,7 @@ impl Work for List {
 /// What is owed and will be collected from an account, the oldest first, 500 at most.
 #[utoipa::path(
     get, path = "/v1/accounts/{account}/receivables", tag = "receivables",
+    operation_id = "list_receivables",
     params(("account" = String, Path, description = "Account number")),
     responses(
         (status = 200, description = "What is owed", body = Vec<Receivable>),
@@ -70,9 +72,9 @@ impl Work for List {
     ),
 )]
 pub(crate) async fn list(
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
 ) -> Result<Json<Vec<Receivable>>, Rejection> {
-    let account = input::own_account(&context, &account)?;
-    Ok(Json(context.read(&List(account)).await?))
+    let account = input::own_account(&access, &account)?;
+    Ok(Json(access.read(&List(account)).await?))
 }

@@ -6,17 +6,18 @@ use dujiang_bank_end_of_day::Why;
 use dujiang_bank_rules::loan::allocation::{Kind, Owed};
 use dujiang_bank_rules::loan::class::Class;
 use dujiang_routing::AccountNumber;
-use dujiang_sdk::{Code, Failure, Outcome, Problem, Rejection, Reply, Transaction, UnitContext, Work, Write};
+use dujiang_sdk::{Code, Failure, Outcome, Problem, Rejection, Reply, Transaction, Work, Write};
 use dujiang_types::Money;
 use http::StatusCode;
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::access::Access;
 use crate::catalog::Catalog;
 use crate::end_of_day::OpenLoan;
 use crate::input::{self, Amount, Nothing};
-use crate::officers::{self, OfficerOrder, Task, Token};
+use crate::officers::{OfficerOrder, Task};
 
 fn refuse<T>(detail: impl Into<String>) -> Result<T, Failure> {
     Err(Failure::refused(Code::Refused, detail))
@@ -61,9 +62,9 @@ pub(crate) struct PaidPart {
     minor: i64,
 }
 
-struct Pay {
-    loan: AccountNumber,
-    amount: Money,
+pub(crate) struct Pay {
+    pub(crate) loan: AccountNumber,
+    pub(crate) amount: Money,
 }
 
 /// Refuses an amount in another currency than the loan's.
@@ -103,24 +104,26 @@ impl Work for Pay {
 /// amount up to what is owed.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/repayments", tag = "loans", request_body = RepaymentRequest,
+    operation_id = "repay_loan",
     params(
         ("account" = String, Path, description = "Account number of the loan"),
         ("Idempotency-Key" = String, Header, description = "Fresh for every new write"),
     ),
     responses(
         (status = 201, description = "Paid", body = Paid),
+        (status = 202, description = "Waits for another officer", body = OfficerOrder),
         (status = "4XX", description = "Refused", body = Problem, content_type = "application/problem+json"),
         (status = "5XX", description = "Not done, or not known", body = Problem, content_type = "application/problem+json"),
     ),
 )]
 pub(crate) async fn pay(
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
     write: Write<RepaymentRequest>,
 ) -> Result<Reply, Rejection> {
     let amount = write.body.amount.check()?;
-    let loan = input::own_account(&context, &account)?;
-    Ok(context.once(&write.key, &Pay { loan, amount }).await?)
+    let loan = input::own_account(&access, &account)?;
+    Ok(access.order(&write.key, Task::Repayment { loan, amount }).await?)
 }
 
 /// Principal that is repaid before it is due.
@@ -145,9 +148,9 @@ pub(crate) struct RepaidEarly {
     instalments: usize,
 }
 
-struct Early {
-    loan: AccountNumber,
-    principal: Option<Money>,
+pub(crate) struct Early {
+    pub(crate) loan: AccountNumber,
+    pub(crate) principal: Option<Money>,
 }
 
 impl Work for Early {
@@ -191,18 +194,19 @@ impl Work for Early {
     ),
     responses(
         (status = 201, description = "Repaid", body = RepaidEarly),
+        (status = 202, description = "Waits for another officer", body = OfficerOrder),
         (status = "4XX", description = "Refused", body = Problem, content_type = "application/problem+json"),
         (status = "5XX", description = "Not done, or not known", body = Problem, content_type = "application/problem+json"),
     ),
 )]
 pub(crate) async fn repay_early(
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
     write: Write<EarlyRequest>,
 ) -> Result<Reply, Rejection> {
     let principal = write.body.principal.as_ref().map(Amount::check).transpose()?;
-    let loan = input::own_account(&context, &account)?;
-    Ok(context.once(&write.key, &Early { loan, principal }).await?)
+    let loan = input::own_account(&access, &account)?;
+    Ok(access.order(&write.key, Task::EarlyRepayment { loan, principal }).await?)
 }
 
 /// A loan that was given up.
@@ -240,11 +244,10 @@ impl Work for GiveUp {
     ),
 )]
 pub(crate) async fn write_off(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(account): Path<String>,
     write: Write<Nothing>,
 ) -> Result<Reply, Rejection> {
-    let loan = input::own_account(&context, &account)?;
-    Ok(officers::order(&context, token, &write.key, Task::WriteOff { loan }).await?)
+    let loan = input::own_account(&access, &account)?;
+    Ok(access.order(&write.key, Task::WriteOff { loan }).await?)
 }

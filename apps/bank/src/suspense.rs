@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::Path;
 use dujiang_bank_parties::state::Act;
 use dujiang_routing::AccountNumber;
-use dujiang_sdk::{Code, Failure, Outcome, Problem, Rejection, Reply, Transaction, UnitContext, Work, Write};
+use dujiang_sdk::{Code, Failure, Outcome, Problem, Rejection, Reply, Transaction, Work, Write};
 use dujiang_types::Money;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -12,11 +12,12 @@ use tokio_postgres::Row;
 use utoipa::ToSchema;
 use uuid::Uuid;
 
+use crate::access::Access;
 use crate::accounts::currency_of;
 use crate::engine::Receipt;
 use crate::input::{self, Amount};
 use crate::ledger::{Accounts, CASH, Draft, Leg, PostingKind, read_conditions};
-use crate::officers::{self, OfficerOrder, Task, Token};
+use crate::officers::{OfficerOrder, Task};
 
 /// What is kept so, all of it.
 pub(crate) const SUSPENSE: &str = "suspense";
@@ -185,16 +186,15 @@ impl Work for List {
     ),
 )]
 pub(crate) async fn keep(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(account): Path<String>,
     write: Write<SuspenseRequest>,
 ) -> Result<Reply, Rejection> {
     let amount = write.body.amount.check()?;
     let text = input::text(&write.body.text)?;
-    let account = input::own_account(&context, &account)?;
+    let account = input::own_account(&access, &account)?;
     let task = Task::Suspense { account, amount, text: text.to_owned() };
-    Ok(officers::order(&context, token, &write.key, task).await?)
+    Ok(access.order(&write.key, task).await?)
 }
 
 /// What is kept for an account, oldest first, 500 at most.
@@ -208,16 +208,17 @@ pub(crate) async fn keep(
     ),
 )]
 pub(crate) async fn list_kept(
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
 ) -> Result<Json<Vec<Item>>, Rejection> {
-    let account = input::own_account(&context, &account)?;
-    Ok(Json(context.read(&List(account)).await?))
+    let account = input::own_account(&access, &account)?;
+    Ok(Json(access.read(&List(account)).await?))
 }
 
 /// Credits what was kept to whom it belongs, or gives it back.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/suspense/{item}/release", tag = "suspense", request_body = ReturnRequest,
+    operation_id = "release_suspense",
     params(
         ("account" = String, Path, description = "Account number it came for"),
         ("item" = String, Path, description = "Id of what is kept"),
@@ -231,15 +232,14 @@ pub(crate) async fn list_kept(
     ),
 )]
 pub(crate) async fn release(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path((account, item)): Path<(String, String)>,
     write: Write<ReturnRequest>,
 ) -> Result<Reply, Rejection> {
     let text = input::text(&write.body.text)?;
-    let account = input::own_account(&context, &account)?;
-    let to = write.body.to.as_deref().map(|to| input::own_account(&context, to)).transpose()?;
+    let account = input::own_account(&access, &account)?;
+    let to = write.body.to.as_deref().map(|to| input::own_account(&access, to)).transpose()?;
     let item = input::posting(&item)?;
     let task = Task::SuspenseRelease { account, item, to, text: text.to_owned() };
-    Ok(officers::order(&context, token, &write.key, task).await?)
+    Ok(access.order(&write.key, task).await?)
 }

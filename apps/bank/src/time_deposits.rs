@@ -9,7 +9,7 @@ use dujiang_bank_rules::notice::{Notice, NoticeDeposit};
 use dujiang_bank_rules::product::{Kind, Product};
 use dujiang_bank_rules::withdrawal::{Part, Why};
 use dujiang_routing::AccountNumber;
-use dujiang_sdk::{Code, Failure, Outcome, Problem, Rejection, Reply, Transaction, UnitContext, Work, Write};
+use dujiang_sdk::{Code, Failure, Outcome, Problem, Rejection, Reply, Transaction, Work, Write};
 use dujiang_types::Money;
 use http::StatusCode;
 use jiff::civil::Date;
@@ -17,11 +17,13 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use uuid::Uuid;
 
+use crate::access::Access;
 use crate::catalog::{self, Catalog};
 use crate::end_of_day::time_deposits::{Opened, begin, refused};
 use crate::end_of_day::{books, key, place};
 use crate::input::{self, Amount, Nothing};
 use crate::ledger::{Accounts, Draft, Leg, PostingKind, read_conditions};
+use crate::officers::{OfficerOrder, Task};
 use crate::origin::Origin;
 
 /// A time deposit to be opened.
@@ -200,26 +202,28 @@ impl Open<'_> {
 /// Opens a time deposit out of a current account, to which it is paid back.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/time-deposits", tag = "time deposits", request_body = TimeDepositRequest,
+    operation_id = "open_time_deposit",
     params(
         ("account" = String, Path, description = "Account number of the current account"),
         ("Idempotency-Key" = String, Header, description = "Fresh for every new write"),
     ),
     responses(
         (status = 201, description = "Opened", body = TimeDepositView),
+        (status = 202, description = "Waits for another officer", body = OfficerOrder),
         (status = "4XX", description = "Refused", body = Problem, content_type = "application/problem+json"),
         (status = "5XX", description = "Not done, or not known", body = Problem, content_type = "application/problem+json"),
     ),
 )]
 pub(crate) async fn open(
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
     write: Write<TimeDepositRequest>,
 ) -> Result<Reply, Rejection> {
     let amount = write.body.amount.check()?;
-    let product = input::product(&write.body.product)?;
-    let from = input::own_account(&context, &account)?;
+    let product = input::product(&write.body.product)?.to_owned();
+    let from = input::own_account(&access, &account)?;
     let TimeDepositRequest { months, renews, .. } = write.body;
-    Ok(context.once(&write.key, &Open { from, product, amount, months, renews }).await?)
+    Ok(access.order(&write.key, Task::TimeDeposit { from, product, amount, months, renews }).await?)
 }
 
 struct Get(AccountNumber);
@@ -236,6 +240,7 @@ impl Work for Get {
 /// A time deposit as it is today.
 #[utoipa::path(
     get, path = "/v1/accounts/{account}/time-deposit", tag = "time deposits",
+    operation_id = "get_time_deposit",
     params(("account" = String, Path, description = "Account number of the time deposit")),
     responses(
         (status = 200, description = "The deposit", body = TimeDepositView),
@@ -244,11 +249,11 @@ impl Work for Get {
     ),
 )]
 pub(crate) async fn get(
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
 ) -> Result<Json<TimeDepositView>, Rejection> {
-    let account = input::own_account(&context, &account)?;
-    Ok(Json(context.read(&Get(account)).await?))
+    let account = input::own_account(&access, &account)?;
+    Ok(Json(access.read(&Get(account)).await?))
 }
 
 /// A withdrawal.
@@ -302,9 +307,9 @@ impl Earned {
     }
 }
 
-struct Withdraw {
-    account: AccountNumber,
-    amount: Option<Money>,
+pub(crate) struct Withdraw {
+    pub(crate) account: AccountNumber,
+    pub(crate) amount: Option<Money>,
 }
 
 impl Work for Withdraw {
@@ -344,31 +349,33 @@ impl Work for Withdraw {
 /// Withdraws a time deposit or a part of it, with interest, into its current account.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/withdrawals", tag = "time deposits", request_body = WithdrawalRequest,
+    operation_id = "withdraw_time_deposit",
     params(
         ("account" = String, Path, description = "Account number of the time deposit"),
         ("Idempotency-Key" = String, Header, description = "Fresh for every new write"),
     ),
     responses(
         (status = 201, description = "Withdrawn", body = Withdrawn),
+        (status = 202, description = "Waits for another officer", body = OfficerOrder),
         (status = "4XX", description = "Refused", body = Problem, content_type = "application/problem+json"),
         (status = "5XX", description = "Not done, or not known", body = Problem, content_type = "application/problem+json"),
     ),
 )]
 pub(crate) async fn withdraw(
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
     write: Write<WithdrawalRequest>,
 ) -> Result<Reply, Rejection> {
     let amount = write.body.amount.as_ref().map(Amount::check).transpose()?;
-    let account = input::own_account(&context, &account)?;
-    Ok(context.once(&write.key, &Withdraw { account, amount }).await?)
+    let account = input::own_account(&access, &account)?;
+    Ok(access.order(&write.key, Task::TimeDepositWithdrawal { account, amount }).await?)
 }
 
 /// A notice is given, or taken back.
-struct Notify {
-    account: AccountNumber,
+pub(crate) struct Notify {
+    pub(crate) account: AccountNumber,
     /// None: the notice that stands is taken back.
-    notice: Option<(Money, Date)>,
+    pub(crate) notice: Option<(Money, Date)>,
 }
 
 impl Work for Notify {
@@ -427,19 +434,20 @@ impl Work for Notify {
     ),
     responses(
         (status = 201, description = "Given", body = TimeDepositView),
+        (status = 202, description = "Waits for another officer", body = OfficerOrder),
         (status = "4XX", description = "Refused", body = Problem, content_type = "application/problem+json"),
         (status = "5XX", description = "Not done, or not known", body = Problem, content_type = "application/problem+json"),
     ),
 )]
 pub(crate) async fn give_notice(
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
     write: Write<NoticeView>,
 ) -> Result<Reply, Rejection> {
     let amount = write.body.amount.check()?;
-    let account = input::own_account(&context, &account)?;
+    let account = input::own_account(&access, &account)?;
     let notice = Some((amount, write.body.on));
-    Ok(context.once(&write.key, &Notify { account, notice }).await?)
+    Ok(access.order(&write.key, Task::Notice { account, notice }).await?)
 }
 
 /// Takes the notice back; its days earn no interest.
@@ -451,15 +459,16 @@ pub(crate) async fn give_notice(
     ),
     responses(
         (status = 201, description = "Taken back", body = TimeDepositView),
+        (status = 202, description = "Waits for another officer", body = OfficerOrder),
         (status = "4XX", description = "Refused", body = Problem, content_type = "application/problem+json"),
         (status = "5XX", description = "Not done, or not known", body = Problem, content_type = "application/problem+json"),
     ),
 )]
 pub(crate) async fn take_notice_back(
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
     write: Write<Nothing>,
 ) -> Result<Reply, Rejection> {
-    let account = input::own_account(&context, &account)?;
-    Ok(context.once(&write.key, &Notify { account, notice: None }).await?)
+    let account = input::own_account(&access, &account)?;
+    Ok(access.order(&write.key, Task::Notice { account, notice: None }).await?)
 }

@@ -1,12 +1,9 @@
 //! Cash in and out, and transfers within a unit and across units.
 
-use std::sync::Arc;
-
-use axum::extract::{Path, State};
+use axum::extract::Path;
 use dujiang_routing::AccountNumber;
 use dujiang_sdk::{
-    Code, Failure, Message, MessageOutcome, Problem, Rejection, Reply, RequestKey, Transaction, Unit,
-    UnitContext, Write,
+    Code, Failure, Message, MessageOutcome, Problem, Rejection, Reply, Transaction, Unit, Write,
 };
 use dujiang_types::Money;
 use jiff::civil::Date;
@@ -14,11 +11,12 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use uuid::Uuid;
 
+use crate::access::Access;
 use crate::engine::{Order, Receipt, What};
 use crate::input::{self, Amount};
 use crate::ledger::{Accounts, Draft, IN_TRANSIT, Leg, PostingKind, PostingState, read_conditions};
-use crate::officers::{self, OfficerOrder, Task, Token};
-use crate::{Bank, returns};
+use crate::officers::OfficerOrder;
+use crate::returns;
 
 /// The one kind of message the bank sends.
 pub(crate) const CREDIT: &str = "credit";
@@ -81,7 +79,7 @@ pub(crate) struct Credit {
     pub(crate) text: String,
 }
 
-/// Pays cash in. Once the account's member has officers it takes one.
+/// Pays cash in.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/deposits", tag = "postings", request_body = CashRequest,
     params(
@@ -96,18 +94,16 @@ pub(crate) struct Credit {
     ),
 )]
 pub(crate) async fn deposit(
-    State(bank): State<Arc<Bank>>,
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(account): Path<String>,
     write: Write<CashRequest>,
 ) -> Result<Reply, Rejection> {
-    let to = input::own_account(&context, &account)?;
+    let to = input::own_account(&access, &account)?;
     let order = write.body.order(write.key.as_str(), What::Deposit { to })?;
-    submit(&bank, &context, token, &write.key, order, write.body.value_day).await
+    Ok(access.submit(order, write.body.value_day).await?)
 }
 
-/// Pays cash out. Once the account's member has officers it takes one.
+/// Pays cash out.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/cash-withdrawals", tag = "postings", request_body = CashRequest,
     params(
@@ -122,15 +118,13 @@ pub(crate) async fn deposit(
     ),
 )]
 pub(crate) async fn withdraw(
-    State(bank): State<Arc<Bank>>,
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(account): Path<String>,
     write: Write<CashRequest>,
 ) -> Result<Reply, Rejection> {
-    let from = input::own_account(&context, &account)?;
+    let from = input::own_account(&access, &account)?;
     let order = write.body.order(write.key.as_str(), What::Withdrawal { from })?;
-    submit(&bank, &context, token, &write.key, order, write.body.value_day).await
+    Ok(access.submit(order, write.body.value_day).await?)
 }
 
 /// Pays to another account: at once within the unit, by a message to another unit.
@@ -148,31 +142,13 @@ pub(crate) async fn withdraw(
     ),
 )]
 pub(crate) async fn transfer(
-    State(bank): State<Arc<Bank>>,
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(account): Path<String>,
     write: Write<TransferRequest>,
 ) -> Result<Reply, Rejection> {
-    let from = input::own_account(&context, &account)?;
-    let order = write.body.order(context.unit(), write.key.as_str(), from)?;
-    submit(&bank, &context, token, &write.key, order, write.body.value_day).await
-}
-
-/// Has an order done: as an officer's if there is one, or if it counts from another day; with all others if not.
-async fn submit(
-    bank: &Bank,
-    context: &UnitContext,
-    token: Token,
-    key: &RequestKey,
-    order: Order,
-    value_day: Option<Date>,
-) -> Result<Reply, Rejection> {
-    let is_officers = token.is_there() || value_day.is_some();
-    match Task::of(&order, value_day).filter(|_| is_officers) {
-        Some(task) => Ok(officers::order(context, token, key, task).await?),
-        None => Ok(bank.orders.submit(context, order).await?.reply()?),
-    }
+    let from = input::own_account(&access, &account)?;
+    let order = write.body.order(access.unit(), write.key.as_str(), from)?;
+    Ok(access.submit(order, write.body.value_day).await?)
 }
 
 impl CashRequest {

@@ -51,6 +51,8 @@ impl Lists {
 
 impl Application for Lists {
     const NAME: &'static str = "lists";
+    /// A consistency test workload without users or confidential data.
+    const REQUIRES_TOKEN: bool = false;
 
     fn migrations(&self) -> &'static [Migration] {
         MIGRATIONS

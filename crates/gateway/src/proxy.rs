@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
 use dujiang_routing::{Place, Target as RoutingTarget};
-use dujiang_types::api::{HEADER_IDEMPOTENCY_KEY, HEADER_WRITTEN};
+use dujiang_types::api::{HEADER_IDEMPOTENCY_KEY, HEADER_KEY_SCOPE, HEADER_WRITTEN, scoped_key};
 use dujiang_types::{Code, Problem};
 use http::header::{self, HeaderValue};
 use http::{Request, Response, StatusCode, request};
@@ -50,6 +50,7 @@ pub(crate) async fn serve(
     }
     if !client.is_gateway() {
         job.notes.written = response.headers_mut().remove(HEADER_WRITTEN);
+        job.notes.key_scope = response.headers_mut().remove(HEADER_KEY_SCOPE);
     }
     job.account(&parts, response.status());
     Ok(response)
@@ -76,6 +77,8 @@ pub(crate) struct Notes {
     pub(crate) upstream: Option<SocketAddr>,
     /// What it has written, if it was one for many.
     written: Option<HeaderValue>,
+    /// The scope of the caller's idempotency keys, if the application reported one.
+    key_scope: Option<HeaderValue>,
 }
 
 /// Whom a request is for, by one table.
@@ -253,11 +256,12 @@ impl Job<'_> {
         }
         let key = request.headers.get(HEADER_IDEMPOTENCY_KEY).and_then(|key| key.to_str().ok());
         let (Some(key), Some(unit)) = (key, view.compiled.units.get(*unit)) else { return };
+        let scope = self.notes.key_scope.as_ref().and_then(|scope| scope.to_str().ok());
         let told = Told {
             at: SystemTime::now(),
             unit: unit.unit.clone(),
             epoch: unit.epoch,
-            key: key.to_owned(),
+            key: scope.map_or_else(|| key.to_owned(), |scope| scoped_key(scope, key)),
             status: status.as_u16(),
             written: self.notes.written.as_ref().and_then(|ids| ids.to_str().ok()).map(str::to_owned),
         };

@@ -20,6 +20,7 @@ mod site;
 mod tls;
 mod token;
 
+pub mod jwt;
 pub mod testing;
 
 pub use accept::{Acceptor, Peer};

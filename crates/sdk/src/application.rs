@@ -3,6 +3,7 @@
 use axum::Router;
 use prometheus_client::registry::Registry;
 
+use crate::bearer::Claims;
 use crate::context::UnitContext;
 use crate::failure::Failure;
 use crate::message::{Message, MessageOutcome};
@@ -18,6 +19,15 @@ pub trait Application: Send + Sync + 'static {
     /// Finds the key `$1` where the application keeps it itself, as what a batch has done ([`crate::Batch`]); gives a row
     /// if it is there. Unless said otherwise there is no such place.
     const KEY: &'static str = "SELECT WHERE $1::text IS NULL";
+
+    /// Whether [`Application::unit_routes`] require a bearer token. If so, requests carry [`crate::Authenticated`] instead of a
+    /// bare [`UnitContext`], and idempotency keys are scoped to the caller.
+    const REQUIRES_TOKEN: bool = true;
+
+    /// The name to which idempotency keys are scoped. It must differ between callers and be the same for all tokens of one.
+    fn caller(claims: &Claims) -> String {
+        claims.sub.clone()
+    }
 
     /// Its schema, in order.
     fn migrations(&self) -> &'static [Migration];

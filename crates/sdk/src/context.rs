@@ -5,12 +5,13 @@ use std::sync::Arc;
 use axum::extract::{FromRequestParts, MatchedPath, Request};
 use axum::middleware::Next;
 use axum::response::Response;
-use dujiang_types::api::{HEADER_EPOCH, HEADER_UNIT};
+use dujiang_types::api::{HEADER_EPOCH, HEADER_KEY_SCOPE, HEADER_UNIT};
 use dujiang_types::{Code, Epoch, Slot, UnitId};
-use http::HeaderMap;
 use http::request::Parts;
+use http::{HeaderMap, HeaderValue};
 use tracing::Instrument as _;
 
+use crate::bearer::{CallerName, Claims, token_of};
 use crate::failure::Failure;
 use crate::idempotency::{self, Outcome, Register, Reply, RequestKey};
 use crate::metrics::Metrics;
@@ -27,6 +28,16 @@ pub struct UnitContext {
     pub(crate) units: Units,
     pub(crate) metrics: Arc<Metrics>,
     key: &'static str,
+}
+
+/// Request extension of applications that require tokens. The application's own extractor takes it and authorizes access.
+/// A handler that extracts [`UnitContext`] directly fails, so it cannot skip authorization by accident.
+#[derive(Clone)]
+pub struct Authenticated {
+    /// The claims of the verified token.
+    pub claims: Arc<Claims>,
+    /// The unit and epoch of the request.
+    pub context: UnitContext,
 }
 
 /// What the layer needs.
@@ -47,8 +58,10 @@ impl Surroundings {
 }
 
 /// Around the routes of units: refuses what did not come through a gateway or is not for a unit known here.
+/// With `caller`, the request also needs a valid bearer token.
 pub(crate) async fn enter(
     surroundings: &Surroundings,
+    caller: Option<CallerName>,
     mut request: Request,
     next: Next,
 ) -> Result<Response, Rejection> {
@@ -61,21 +74,49 @@ pub(crate) async fn enter(
     let Some(unit) = surroundings.units.unit(&unit) else {
         return Err(Failure::not_done(Code::UnitMoved, format!("no unit {unit} is known here")).into());
     };
+    let claims =
+        caller.map(|caller| authenticate(&surroundings.units, request.headers(), caller)).transpose()?;
     if !unit.is_at_home() {
         // Gateways lead requests to the unit's home: it has come here, and the units file does not say so yet.
         unit.wake.notify_one();
     }
     let log = tracing::info_span!("request", trace = trace(request.headers()), unit = %unit.name());
-    request.extensions_mut().insert(surroundings.context(unit, Epoch(epoch)));
+    let context = surroundings.context(unit, Epoch(epoch));
+    let mut key_scope = None;
+    if let Some(claims) = claims {
+        key_scope = HeaderValue::from_str(&claims.key_scope).ok();
+        request.extensions_mut().insert(Arc::clone(&claims));
+        request.extensions_mut().insert(Authenticated { claims, context });
+    } else {
+        request.extensions_mut().insert(context);
+    }
+    let mut response = traced(request, next, log).await;
+    if let Some(scope) = key_scope {
+        response.headers_mut().insert(HEADER_KEY_SCOPE, scope);
+    }
+    Ok(response)
+}
+
+fn authenticate(units: &Units, headers: &HeaderMap, caller: CallerName) -> Result<Arc<Claims>, Rejection> {
+    let token = token_of(headers)?;
+    let Some(verifier) = units.verifier() else {
+        let detail =
+            "the application has no issuer keys yet; check its token issuer in the platform manifest";
+        return Err(Rejection::new(Code::TokenInvalid, detail));
+    };
+    Ok(verifier.verify(token, jsonwebtoken::get_current_timestamp(), caller)?)
+}
+
+async fn traced(request: Request, next: Next, log: tracing::Span) -> Response {
     let Some(sampled) = Trace::sent(request.headers()) else {
-        return Ok(next.run(request).instrument(log).await);
+        return next.run(request).instrument(log).await;
     };
     let span = sampled.begin();
     let path = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
     let name = format!("{} {path}", request.method());
     let response = trace::within(vec![span.own], next.run(request).instrument(log.clone())).await;
     log.in_scope(|| span.end(&name));
-    Ok(response)
+    response
 }
 
 /// The trace a request belongs to: the second part of its `traceparent`, which gateways make if a client sends none.
@@ -97,7 +138,9 @@ impl<S: Sync> FromRequestParts<S> for UnitContext {
     type Rejection = Rejection;
     async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Rejection> {
         let context = parts.extensions.get::<Self>().cloned();
-        context.ok_or_else(|| Rejection::new(Code::Internal, "the route lacks the unit layer"))
+        context.ok_or_else(|| {
+            Rejection::new(Code::Internal, "the route lacks the unit layer, or skips authorization")
+        })
     }
 }
 
@@ -147,7 +190,7 @@ impl UnitContext {
     }
 
     /// Runs the work at most once for this key, and answers every repetition with the first outcome. A refusal is
-    /// an outcome as well.
+    /// an outcome as well. A denial (`identity.forbidden`) is not recorded.
     pub async fn once<W: Work<Output = Outcome>>(
         &self,
         key: &RequestKey,

@@ -5,6 +5,7 @@
 //! the record may be local only (the first commit's wait may have been cut short), and an answer about a row that
 //! a failover can still take back would be a lie.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use axum::extract::{FromRequest, Request};
@@ -20,6 +21,7 @@ use sha2::{Digest, Sha256};
 use tokio_postgres::Row;
 use tokio_postgres::types::ToSql;
 
+use crate::bearer::Claims;
 use crate::body::{self, BODY_BYTES_MAX};
 use crate::failure::Failure;
 use crate::metrics::Metrics;
@@ -51,7 +53,7 @@ impl RequestKey {
         Self { key: key.into(), hash: hash.finalize().into() }
     }
 
-    /// The client's `Idempotency-Key`.
+    /// The key as it is stored: with the caller's scope, if there is one.
     pub fn as_str(&self) -> &str {
         &self.key
     }
@@ -292,7 +294,8 @@ async fn attempt<W: Work<Output = Outcome>>(
     took("work", begun);
     match done {
         Ok(outcome) => Ok(Attempt::First(tx, outcome)),
-        Err(Failure::Refused(problem)) => {
+        // A denied caller must not occupy a key.
+        Err(Failure::Refused(problem)) if problem.code != Code::Forbidden => {
             tx.back_to_savepoint().await?;
             Ok(Attempt::First(tx, (register.refusal)(&problem)?))
         }
@@ -329,7 +332,7 @@ impl<S: Sync, T: DeserializeOwned + Serialize, const BYTES_MAX: usize> FromReque
 {
     type Rejection = Rejection;
     async fn from_request(request: Request, _: &S) -> Result<Self, Rejection> {
-        let key = key_of(request.headers())?;
+        let key = stored_key(&request)?;
         let (parts, body) = request.into_parts();
         let body: T = body::json(&parts.headers, body, BYTES_MAX).await?;
         let canonical =
@@ -348,7 +351,7 @@ fn canonical(body: &impl Serialize) -> serde_json::Result<String> {
 }
 
 /// Extractor of a write whose key is bound to what the application makes of it ([`RequestKey::new`]), not to the request: its
-/// key as it was sent, and its body.
+/// key and its body.
 pub struct Keyed<T, const BYTES_MAX: usize = BODY_BYTES_MAX> {
     /// The `Idempotency-Key`.
     pub key: String,
@@ -359,10 +362,19 @@ pub struct Keyed<T, const BYTES_MAX: usize = BODY_BYTES_MAX> {
 impl<S: Sync, T: DeserializeOwned, const BYTES_MAX: usize> FromRequest<S> for Keyed<T, BYTES_MAX> {
     type Rejection = Rejection;
     async fn from_request(request: Request, _: &S) -> Result<Self, Rejection> {
-        let key = key_of(request.headers())?;
+        let key = stored_key(&request)?;
         let (parts, body) = request.into_parts();
         Ok(Self { key, body: body::json(&parts.headers, body, BYTES_MAX).await? })
     }
+}
+
+/// The `Idempotency-Key` of a request, scoped to the caller if the request is authenticated.
+fn stored_key(request: &Request) -> Result<String, Rejection> {
+    let key = key_of(request.headers())?;
+    Ok(match request.extensions().get::<Arc<Claims>>() {
+        Some(claims) => claims.scoped_key(&key),
+        None => key,
+    })
 }
 
 /// The `Idempotency-Key` of a request.

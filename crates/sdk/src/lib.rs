@@ -3,6 +3,7 @@
 //! * [`Server`] serves an [`Application`]: its routes, health, metrics, OpenAPI document, messages.
 //! * [`UnitContext`] is the unit and epoch a request was routed under. Its transactions enter through the fence in
 //!   the unit's database, so that work meant for an older epoch is refused by the database itself.
+//! * [`Authenticated`] holds the claims of the request's verified bearer token.
 //! * [`Write`] and [`UnitContext::once`] make a write take effect once however often it is sent.
 //! * [`Together`] does many requests in one transaction, each with its own answer.
 //! * [`Application::background`] works for a unit at its home, under the same fence as requests.
@@ -12,6 +13,7 @@
 
 mod application;
 mod background;
+mod bearer;
 mod body;
 mod context;
 mod failure;
@@ -37,8 +39,9 @@ mod transaction;
 mod units;
 
 pub use application::Application;
+pub use bearer::{Claims, IssuerEntry};
 pub use body::{BODY_BYTES_MAX, XmlWrite};
-pub use context::UnitContext;
+pub use context::{Authenticated, UnitContext};
 pub use dujiang_types::{Code, Problem};
 pub use failure::Failure;
 pub use home::at_home;

@@ -3,7 +3,7 @@
 use axum::response::{IntoResponse, Response};
 use dujiang_types::error::PROBLEM_MEDIA_TYPE;
 use dujiang_types::{Code, Problem};
-use http::header::{CONTENT_TYPE, RETRY_AFTER};
+use http::header::{CONTENT_TYPE, RETRY_AFTER, WWW_AUTHENTICATE};
 use http::{HeaderValue, StatusCode};
 
 use crate::failure::Failure;
@@ -50,6 +50,12 @@ impl IntoResponse for Rejection {
         let retry_after = self.0.retry_after;
         let body = serde_json::to_vec(&self.0).unwrap_or_default();
         let mut response = (status, [(CONTENT_TYPE, PROBLEM_MEDIA_TYPE)], body).into_response();
+        if status == StatusCode::UNAUTHORIZED {
+            // RFC 6750, section 3.1: no error code unless a token was presented.
+            let challenge =
+                if self.0.code == Code::TokenInvalid { r#"Bearer error="invalid_token""# } else { "Bearer" };
+            response.headers_mut().insert(WWW_AUTHENTICATE, HeaderValue::from_static(challenge));
+        }
         if let Some(seconds) = retry_after {
             response.headers_mut().insert(RETRY_AFTER, HeaderValue::from(seconds));
         }

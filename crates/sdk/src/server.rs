@@ -28,6 +28,7 @@ use tokio::task::JoinSet;
 
 use crate::application::Application;
 use crate::background::supervise;
+use crate::bearer::CallerName;
 use crate::context::{Surroundings, enter};
 use crate::failure::Failure;
 use crate::listen::{Listener, known};
@@ -53,6 +54,9 @@ const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);
 const DRAIN_TIME_MAX: Duration = Duration::from_secs(10);
 /// Pause after a failed accept, which happens when file descriptors run out.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
+
+/// Route of messages between units. They are authenticated by their signature, which no token replaces.
+const MESSAGES: &str = "/v1/messages/{to}";
 
 /// How an instance is started.
 #[derive(Debug, Clone)]
@@ -240,14 +244,16 @@ struct Entrance {
     around: Surroundings,
     /// Turns of requests to units.
     turns: Semaphore,
+    /// Present if the application requires tokens.
+    caller: Option<CallerName>,
 }
 
 fn router<A: Application>(app: &Arc<A>, around: &Surroundings, stopping: &Arc<AtomicBool>) -> Router {
-    let messages =
-        Router::new().route("/v1/messages/{to}", post(message::receive::<A>)).with_state(Arc::clone(app));
+    let messages = Router::new().route(MESSAGES, post(message::receive::<A>)).with_state(Arc::clone(app));
     let document = Arc::new(app.openapi());
     let stopping = Arc::clone(stopping);
-    let entrance = Arc::new(Entrance { around: around.clone(), turns: Semaphore::new(REQUESTS_MAX) });
+    let caller = A::REQUIRES_TOKEN.then_some(A::caller as CallerName);
+    let entrance = Arc::new(Entrance { caller, around: around.clone(), turns: Semaphore::new(REQUESTS_MAX) });
     let not_allowed =
         || async { Rejection::new(Code::MethodNotAllowed, "see /openapi.json for what there is") };
     // One layer: each copies everything within it for each request.
@@ -291,7 +297,9 @@ async fn of_instance(State(metrics): State<Arc<Metrics>>, request: Request, next
 
 /// Around what concerns a unit: bounded, because health checks have to be answered under load.
 async fn of_unit(State(entrance): State<Arc<Entrance>>, request: Request, next: Next) -> Response {
-    let serve = async |request| match enter(&entrance.around, request, next).await {
+    let is_message = request.extensions().get::<MatchedPath>().is_some_and(|path| path.as_str() == MESSAGES);
+    let caller = entrance.caller.filter(|_| !is_message);
+    let serve = async |request| match enter(&entrance.around, caller, request, next).await {
         Ok(response) => response,
         Err(rejection) => rejection.into_response(),
     };

@@ -4,6 +4,8 @@
 
 #![allow(clippy::unwrap_used, clippy::missing_panics_doc, reason = "part of tests")]
 
+mod issuer;
+
 use std::net::SocketAddr;
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::process::CommandExt;
@@ -26,6 +28,7 @@ use tokio_postgres::{Client, Config, NoTls};
 use tokio_rustls::client::TlsStream;
 
 use crate::Secret;
+pub use issuer::TestIssuer;
 
 /// Generous: the machine may be busy with other tests. Nothing is decided by how long something takes.
 pub const DEADLINE: Duration = Duration::from_secs(240);

@@ -11,6 +11,7 @@ use serde::Deserialize;
 use tokio::sync::{Notify, watch};
 
 use crate::Secret;
+use crate::bearer::{IssuerEntry, Verifier};
 use crate::pool::Pool;
 
 /// The units file, `units.json`.
@@ -25,6 +26,9 @@ pub struct UnitsFile {
     /// Every other unit, of any application.
     #[serde(default)]
     pub elsewhere: Vec<UnitElsewhere>,
+    /// Token issuers by application. An application without an entry rejects every token.
+    #[serde(default)]
+    pub issuers: BTreeMap<String, IssuerEntry>,
 }
 
 /// A unit without a replica here: only messages reach it.
@@ -148,6 +152,7 @@ struct Table {
     units: BTreeMap<UnitId, Arc<Unit>>,
     /// Units of the application without a replica here, each with one of its slots.
     elsewhere: BTreeMap<UnitId, Slot>,
+    verifier: Option<Arc<Verifier>>,
 }
 
 /// Identity of the file's content: it is replaced atomically, so a new content has a new inode or time.
@@ -197,6 +202,7 @@ impl Units {
             .map_err(|source| UnitsError::Malformed { path: inner.path.clone(), source })?;
         file.units.retain(|entry| entry.role == inner.role);
         file.elsewhere.retain(|entry| entry.application == inner.role);
+        file.issuers.retain(|application, _| *application == inner.role);
         let before = self.table();
         let after = Arc::new(before.follow(file, |entry| self.unit_of(entry)));
         *inner.table.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&after);
@@ -249,6 +255,10 @@ impl Units {
         self.table().mesh.clone()
     }
 
+    pub(crate) fn verifier(&self) -> Option<Arc<Verifier>> {
+        self.table().verifier.clone()
+    }
+
     pub(crate) fn secret(&self) -> &Secret {
         &self.0.secret
     }
@@ -272,7 +282,11 @@ impl Table {
             (unit.entry.unit.clone(), unit)
         });
         let elsewhere = file.elsewhere.into_iter().map(|entry| (entry.unit, entry.slot));
-        Self { mesh: file.mesh, units: units.collect(), elsewhere: elsewhere.collect() }
+        let verifier = file.issuers.into_values().next().map(|entry| {
+            let unchanged = self.verifier.clone().filter(|verifier| verifier.entry == entry);
+            unchanged.unwrap_or_else(|| Arc::new(Verifier::new(entry)))
+        });
+        Self { mesh: file.mesh, verifier, units: units.collect(), elsewhere: elsewhere.collect() }
     }
 
     fn close_what_is_not_in(&self, after: &Self) {

@@ -8,6 +8,7 @@ use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 
 use dujiang_types::UnitId;
+use dujiang_types::api::client_key;
 use dujiang_types::loss::{
     ANSWERS_FILE, Answer, ID_PREFIX, LOSSES_FILE, Losses, LostEntry, LostTransfer, OLDER_ANSWERS,
 };
@@ -150,9 +151,12 @@ impl Answers {
             return Acknowledged::Yes;
         }
         let Some(key) = &transfer.key else { return Acknowledged::Unknown };
+        // Responses that the gateway produced itself, such as timeouts, are journaled without the caller's scope.
+        let unscoped = self.told.get(&(unit.clone(), client_key(key).to_owned()));
+        let rejected = |told: &BTreeSet<u16>| told.iter().all(|status| (400..500).contains(status));
         match self.told.get(&(unit.clone(), key.clone())) {
             Some(told) if told.iter().any(|status| (200..300).contains(status)) => Acknowledged::Yes,
-            Some(told) if told.iter().all(|status| (400..500).contains(status)) => Acknowledged::No,
+            Some(told) if rejected(told) && unscoped.is_none_or(rejected) => Acknowledged::No,
             // Who was told that the outcome is unknown does not know that nothing was done. What a journal dropped, or a
             // gateway that was killed had not written, cannot be told from what never was.
             _ => Acknowledged::Unknown,
@@ -246,6 +250,20 @@ pub async fn in_the_books(
 mod tests {
     use super::*;
     use dujiang_types::{DcId, Epoch, Lsn, Position};
+
+    #[test]
+    fn a_response_to_one_caller_says_nothing_about_the_same_key_of_another() {
+        let unit = UnitId::new("unit-1").unwrap();
+        let mut answers = Answers::default();
+        for (key, status) in [("~li 1", 201), ("~wu 1", 422), ("~wu 2", 409), ("2", 504)] {
+            answers.told.entry((unit.clone(), key.to_owned())).or_default().insert(status);
+        }
+        let of = |key| answers.of(&unit, &transfer("id", Some(key)));
+        assert_eq!(
+            ["~li 1", "~wu 1", "~gu 1", "~wu 2"].map(of),
+            [Acknowledged::Yes, Acknowledged::No, Acknowledged::Unknown, Acknowledged::Unknown]
+        );
+    }
 
     fn transfer(id: &str, key: Option<&str>) -> LostTransfer {
         let entry = |account: &str, amount_minor| LostEntry {

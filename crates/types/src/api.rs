@@ -25,6 +25,22 @@ pub const HEADER_IDEMPOTENCY_REPLAYED: &str = "idempotency-replayed";
 /// begin with, [`crate::loss::ID_PREFIX`] characters each, with commas between. Clients do not see it.
 pub const HEADER_WRITTEN: &str = "dujiang-written";
 
+/// Response header with the prefix under which an application stores the caller's idempotency keys: [`KEY_SCOPE_MARK`] and an
+/// identifier without spaces. Gateways record the [`scoped_key`] in their response journal and remove the header.
+pub const HEADER_KEY_SCOPE: &str = "dujiang-key-scope";
+/// First character of a key scope.
+pub const KEY_SCOPE_MARK: char = '~';
+
+/// The stored form of a caller's idempotency key. Client keys contain no spaces, so a client cannot forge a scope.
+pub fn scoped_key(scope: &str, key: &str) -> String {
+    [scope, key].join(" ")
+}
+
+/// The key that the client sent, given its stored form. A key without a scope is returned unchanged.
+pub fn client_key(stored: &str) -> &str {
+    stored.strip_prefix(KEY_SCOPE_MARK).and_then(|rest| rest.split_once(' ')).map_or(stored, |(_, key)| key)
+}
+
 /// `POST /v1/agents/{dc}/report`: what an agent sees; doubles as the renewal of its primaries' leases.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AgentReport {

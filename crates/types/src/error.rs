@@ -71,6 +71,10 @@ codes! {
     IdempotencyInProgress = "idempotency.in_progress", 409, "A request with this Idempotency-Key is being served";
     /// Who asks is known, and may not do this.
     Forbidden = "identity.forbidden", 403, "This identity may not do that";
+    /// The request to an application has no bearer token.
+    TokenRequired = "token.required", 401, "An access token is required";
+    /// The bearer token is malformed, expired, or not issued for the application by its issuer.
+    TokenInvalid = "token.invalid", 401, "The access token is not valid";
     /// Nobody is signed in, or not any more.
     SessionRequired = "session.required", 401, "Sign in first";
     /// Name or password is wrong, or the user is disabled; it is not said which.

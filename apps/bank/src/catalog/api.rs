@@ -6,7 +6,7 @@ use dujiang_bank_rules::Rate;
 use dujiang_bank_rules::product::Product;
 use dujiang_bank_rules::product::line::{Audience, Launch, ProductLine};
 use dujiang_routing::slot_of;
-use dujiang_sdk::{Code, Failure, Outcome, Problem, Rejection, Reply, Transaction, UnitContext, Work, Write};
+use dujiang_sdk::{Code, Failure, Outcome, Problem, Rejection, Reply, Transaction, Work, Write};
 use http::StatusCode;
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
@@ -15,15 +15,16 @@ use utoipa::ToSchema;
 
 use super::item::{self, Item};
 use super::{KIND, line, open_day, rates, table};
+use crate::access::Access;
 use crate::input::Nothing;
-use crate::officers::{self, OfficerOrder, Task, Token};
+use crate::officers::{OfficerOrder, Task};
 use crate::other_units::OtherUnits;
 
 /// Longest code of a product and name of a rate.
 const NAME_LEN_MAX: usize = 65;
 
 /// A name of the path: well formed, and of the unit the request was routed to.
-pub(crate) fn own(context: &UnitContext, name: &str) -> Result<(), Failure> {
+pub(crate) fn own(access: &Access, name: &str) -> Result<(), Failure> {
     let plain = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_.".contains(&byte);
     let fits = (1..=NAME_LEN_MAX).contains(&name.len()) && name.bytes().all(plain);
     if !fits || !name.starts_with(|first: char| first.is_ascii_lowercase()) {
@@ -31,7 +32,7 @@ pub(crate) fn own(context: &UnitContext, name: &str) -> Result<(), Failure> {
             format!("a name has 1 to {NAME_LEN_MAX} of a-z, 0-9, '-', '_' and '.', and begins with a letter");
         return Err(Failure::refused(Code::RequestInvalid, detail));
     }
-    context.require(slot_of(name.as_bytes()))
+    access.require(slot_of(name.as_bytes()))
 }
 
 /// What was added.
@@ -75,14 +76,13 @@ impl Work for AddVersion<'_> {
     ),
 )]
 pub(crate) async fn add_version(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(code): Path<String>,
     write: Write<Product>,
 ) -> Result<Reply, Rejection> {
-    own(&context, &code)?;
+    own(&access, &code)?;
     let task = Task::ProductVersion { code, product: Box::new(write.body) };
-    Ok(officers::order(&context, token, &write.key, task).await?)
+    Ok(access.order(&write.key, task).await?)
 }
 
 /// A launch.
@@ -143,13 +143,12 @@ fn not_found(code: &str) -> Failure {
     ),
 )]
 pub(crate) async fn launch(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(code): Path<String>,
     write: Write<LaunchRequest>,
 ) -> Result<Reply, Rejection> {
-    own(&context, &code)?;
-    Ok(officers::order(&context, token, &write.key, Task::ProductLaunch { code, launch: write.body }).await?)
+    own(&access, &code)?;
+    Ok(access.order(&write.key, Task::ProductLaunch { code, launch: write.body }).await?)
 }
 
 /// How much was sent: of a rate or a table all in one.
@@ -203,13 +202,13 @@ impl Work for Publish<'_> {
     ),
 )]
 pub(crate) async fn publish_product(
-    context: UnitContext,
+    access: Access,
     Path(code): Path<String>,
     write: Write<Nothing>,
 ) -> Result<Reply, Rejection> {
-    own(&context, &code)?;
-    let work = Publish { which: Which::Product(&code), others: OtherUnits::of(&context) };
-    Ok(context.once(&write.key, &work).await?)
+    own(&access, &code)?;
+    let work = Publish { which: Which::Product(&code), others: OtherUnits::of(access.whole_unit()?) };
+    Ok(access.whole_unit()?.once(&write.key, &work).await?)
 }
 
 /// Sends all of a rate to the other units once more.
@@ -226,13 +225,13 @@ pub(crate) async fn publish_product(
     ),
 )]
 pub(crate) async fn publish_rate(
-    context: UnitContext,
+    access: Access,
     Path(name): Path<String>,
     write: Write<Nothing>,
 ) -> Result<Reply, Rejection> {
-    own(&context, &name)?;
-    let work = Publish { which: Which::Rate(&name), others: OtherUnits::of(&context) };
-    Ok(context.once(&write.key, &work).await?)
+    own(&access, &name)?;
+    let work = Publish { which: Which::Rate(&name), others: OtherUnits::of(access.whole_unit()?) };
+    Ok(access.whole_unit()?.once(&write.key, &work).await?)
 }
 
 struct ReadLine<'a>(&'a str);
@@ -256,11 +255,11 @@ impl Work for ReadLine<'_> {
     ),
 )]
 pub(crate) async fn get_product(
-    context: UnitContext,
+    access: Access,
     Path(code): Path<String>,
 ) -> Result<Json<ProductLine>, Rejection> {
-    own(&context, &code)?;
-    Ok(Json(context.read(&ReadLine(&code)).await?))
+    own(&access, &code)?;
+    Ok(Json(access.read(&ReadLine(&code)).await?))
 }
 
 /// A rate that is announced.
@@ -294,6 +293,7 @@ impl Work for Announce<'_> {
 /// Announces a rate from a day on.
 #[utoipa::path(
     post, path = "/v1/rates/{name}", tag = "products", request_body = RateRequest,
+    operation_id = "announce_rate",
     params(
         ("name" = String, Path, description = "Name of the rate"),
         ("Idempotency-Key" = String, Header, description = "Fresh for every new write"),
@@ -306,13 +306,12 @@ impl Work for Announce<'_> {
     ),
 )]
 pub(crate) async fn announce(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(name): Path<String>,
     write: Write<RateRequest>,
 ) -> Result<Reply, Rejection> {
-    own(&context, &name)?;
-    Ok(officers::order(&context, token, &write.key, Task::Rate { name, rate: write.body }).await?)
+    own(&access, &name)?;
+    Ok(access.order(&write.key, Task::Rate { name, rate: write.body }).await?)
 }
 
 struct ReadRates<'a>(&'a str);
@@ -339,11 +338,11 @@ impl Work for ReadRates<'_> {
     ),
 )]
 pub(crate) async fn get_rate(
-    context: UnitContext,
+    access: Access,
     Path(name): Path<String>,
 ) -> Result<Json<Vec<RateRequest>>, Rejection> {
-    own(&context, &name)?;
-    Ok(Json(context.read(&ReadRates(&name)).await?))
+    own(&access, &name)?;
+    Ok(Json(access.read(&ReadRates(&name)).await?))
 }
 
 /// A table that is announced.
@@ -388,14 +387,13 @@ impl Work for AnnounceTable<'_> {
     ),
 )]
 pub(crate) async fn announce_table(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(name): Path<String>,
     write: Write<TableRequest>,
 ) -> Result<Reply, Rejection> {
-    own(&context, &name)?;
+    own(&access, &name)?;
     table::check(&name, &write.body.table)?;
-    Ok(officers::order(&context, token, &write.key, Task::Table { name, table: write.body }).await?)
+    Ok(access.order(&write.key, Task::Table { name, table: write.body }).await?)
 }
 
 struct ReadTable<'a>(&'a str);
@@ -419,11 +417,11 @@ impl Work for ReadTable<'_> {
     ),
 )]
 pub(crate) async fn get_table(
-    context: UnitContext,
+    access: Access,
     Path(name): Path<String>,
 ) -> Result<Json<Vec<TableRequest>>, Rejection> {
-    own(&context, &name)?;
-    Ok(Json(context.read(&ReadTable(&name)).await?))
+    own(&access, &name)?;
+    Ok(Json(access.read(&ReadTable(&name)).await?))
 }
 
 /// Sends all of a table to the other units once more.
@@ -440,11 +438,11 @@ pub(crate) async fn get_table(
     ),
 )]
 pub(crate) async fn publish_table(
-    context: UnitContext,
+    access: Access,
     Path(name): Path<String>,
     write: Write<Nothing>,
 ) -> Result<Reply, Rejection> {
-    own(&context, &name)?;
-    let work = Publish { which: Which::Table(&name), others: OtherUnits::of(&context) };
-    Ok(context.once(&write.key, &work).await?)
+    own(&access, &name)?;
+    let work = Publish { which: Which::Table(&name), others: OtherUnits::of(access.whole_unit()?) };
+    Ok(access.whole_unit()?.once(&write.key, &work).await?)
 }

@@ -237,7 +237,12 @@ pub(super) async fn add_rate(tx: &Transaction, name: &str, from: Date, rate: Rat
     let open = open_day(tx).await?;
     let last = rates(tx).await?.named(name).and_then(|rates| rates.iter().last().map(|since| since.from));
     let begins = match last {
-        Some(last) => last.max(open).tomorrow().map_err(|error| Failure::internal(error.to_string()))?,
+        Some(last) => last.max(open).tomorrow().map_err(|_| {
+            Failure::refused(
+                Code::RateUnknown,
+                format!("no day follows the last rate's, {last}; use another name"),
+            )
+        })?,
         None => open,
     };
     if from < begins {

@@ -3,14 +3,16 @@
 use std::sync::Arc;
 
 use axum::extract::{Path, State};
-use dujiang_sdk::{Code, Problem, Rejection, Reply, UnitContext, Write};
+use dujiang_sdk::{Code, Problem, Rejection, Reply, Write};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::Payee;
 use crate::Bank;
-use crate::engine::{Order, Receipt, What};
+use crate::access::Access;
+use crate::engine::{Order, What};
 use crate::input::{self, Amount};
+use crate::transfers::Accepted;
 
 /// A payment to an account of another bank.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
@@ -43,25 +45,25 @@ pub(crate) struct PaymentRequest {
         ("Idempotency-Key" = String, Header, description = "Fresh for every new write"),
     ),
     responses(
-        (status = 202, description = "On its way", body = Receipt),
+        (status = 202, description = "In transit, or waiting for a second officer", body = Accepted),
         (status = "4XX", description = "Refused", body = Problem, content_type = "application/problem+json"),
         (status = "5XX", description = "Not done, or not known", body = Problem, content_type = "application/problem+json"),
     ),
 )]
 pub(crate) async fn pay(
     State(bank): State<Arc<Bank>>,
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
     write: Write<PaymentRequest>,
 ) -> Result<Reply, Rejection> {
-    let from = input::own_account(&context, &account)?;
+    let from = input::own_account(&access, &account)?;
     let body = &write.body;
     let amount = body.amount.check()?;
     let text = input::text(&body.text)?;
     let to = Payee::new(&body.bank, &body.account, &body.name, body.end_to_end_id.as_deref())?;
     let what = bank.to_other_bank(from, to)?;
     let order = Order::new(write.key.as_str(), what, amount, text);
-    Ok(bank.orders.submit(&context, order).await?.reply()?)
+    Ok(access.submit(order, None).await?)
 }
 
 impl Bank {

@@ -3,6 +3,7 @@
 use std::fmt;
 
 use dujiang_sdk::{Call, Code, Problem};
+use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
 use crate::input;
@@ -21,7 +22,7 @@ const QUEUE: &str = "
     SELECT * FROM unnest($1::uuid[], $2::text[], $3::text[], $4::text[], $5::text[])";
 
 /// An account of another bank.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Payee {
     /// The bank's number in the clearing system.
     pub(crate) bank: String,

@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::Path;
 use dujiang_bank_end_of_day::{Phase, UnitDay};
-use dujiang_sdk::{Failure, Outcome, Problem, Rejection, Reply, Transaction, UnitContext, Work, Write};
+use dujiang_sdk::{Failure, Outcome, Problem, Rejection, Reply, Transaction, Work, Write};
 use http::StatusCode;
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
@@ -11,8 +11,9 @@ use utoipa::ToSchema;
 
 use super::cut_off::{CutOff, now_in_china};
 use super::{metrics, record};
+use crate::access::Access;
 use crate::input;
-use crate::officers::{self, Task, Token};
+use crate::officers::Task;
 
 const CLOSED: &str = "SELECT max(day) AS day FROM closed_days";
 
@@ -88,11 +89,11 @@ impl Work for Read {
     ),
 )]
 pub(crate) async fn get_business_day(
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
 ) -> Result<Json<BusinessDay>, Rejection> {
-    input::own_account(&context, &account)?;
-    Ok(Json(context.read(&Read).await?))
+    input::own_account(&access, &account)?;
+    Ok(Json(access.read(&Read).await?))
 }
 
 /// An order to take the cut-off.
@@ -133,7 +134,7 @@ impl Work for TakeCutOff {
     }
 }
 
-/// Takes the cut-off now, instead of at its time. Once the bank has officers it takes the centre's head office.
+/// Takes the cut-off now, instead of at its time. Reserved for the centre.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/business-day/cut-off", tag = "business day", request_body = CutOffRequest,
     params(
@@ -147,11 +148,10 @@ impl Work for TakeCutOff {
     ),
 )]
 pub(crate) async fn take_cut_off(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(account): Path<String>,
     write: Write<CutOffRequest>,
 ) -> Result<Reply, Rejection> {
-    input::own_account(&context, &account)?;
-    Ok(officers::order(&context, token, &write.key, Task::CutOff { day: write.body.day }).await?)
+    input::own_account(&access, &account)?;
+    Ok(access.order(&write.key, Task::CutOff { day: write.body.day }).await?)
 }

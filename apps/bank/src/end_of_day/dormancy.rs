@@ -65,7 +65,7 @@ pub(super) async fn fall_slice(tx: &Transaction, slice: SliceId, size: usize) ->
 async fn fall(tx: &Transaction, account: AccountNumber) -> Result<(), Failure> {
     let step = Step::FallDormant;
     let task = Task::AccountStep { account, step, to: None, text: String::new() };
-    match journal::keep(tx, &task, None, Take { account, step }.run(tx)).await {
+    match journal::keep(tx, &task, journal::By::Program, Take { account, step }.run(tx)).await {
         // Somebody has moved it after the cut-off.
         Ok(_) | Err(Failure::Refused(_)) => Ok(()),
         Err(failure) => Err(failure),

@@ -42,7 +42,8 @@ pub(crate) async fn book_alone(
     value_day: Option<Date>,
 ) -> Result<Receipt, Failure> {
     read_conditions(tx, accounts, page, 1).await?;
-    let mut decisions = decide(accounts, &HashMap::new(), |_| false, &[order], Uuid::now_v7)?;
+    let mut decisions =
+        decide(accounts, &HashMap::new(), |_| false, &HashMap::new(), &[order], Uuid::now_v7)?;
     let answer = decisions.answers.pop().ok_or_else(|| Failure::internal("an order has no answer"))??;
     let receipt = answer.outcome.map_err(Failure::Refused)?;
     for draft in &mut decisions.drafts {

@@ -5,13 +5,12 @@ use std::collections::HashMap;
 use dujiang_bank_rules::product::fee::Event;
 use dujiang_routing::AccountNumber;
 use dujiang_sdk::{Failure, Outbox, Outcomes, Recorded, RequestKey};
-use dujiang_types::{Code, Money, Problem};
+use dujiang_types::{Money, Problem};
 use uuid::Uuid;
 
 use super::order::{Answer, Order, Receipt, What};
 use crate::clearing::{CLEARING, Payments};
-use crate::ledger::{Account, Accounts, CASH, Draft, IN_TRANSIT, Leg, PostingKind, PostingState};
-use crate::officers;
+use crate::ledger::{Accounts, CASH, Draft, IN_TRANSIT, Leg, PostingKind, PostingState};
 use crate::transfers::{CREDIT, Credit};
 
 /// What a key was used for before.
@@ -80,11 +79,13 @@ pub(crate) struct Decisions {
 
 /// Decides orders one after the other, each upon what those before it have left. A refused one leaves nothing.
 ///
-/// `accounts` are all that the orders concern, as far as they exist; `busy` says which could not be had.
+/// `accounts` are all that the orders concern, as far as they exist; `busy` says which could not be had. `denied` holds the access
+/// policy's denials by order index; they are not recorded under the order's key.
 pub(crate) fn decide(
     accounts: &mut Accounts,
     known: &HashMap<&str, Known<'_>>,
     busy: impl Fn(AccountNumber) -> bool,
+    denied: &HashMap<usize, Problem>,
     orders: &[&Order],
     mut fresh_id: impl FnMut() -> Uuid,
 ) -> Result<Decisions, Failure> {
@@ -94,6 +95,8 @@ pub(crate) fn decide(
     for (index, order) in orders.iter().enumerate() {
         let answer = if order.accounts().any(&busy) {
             Err(Failure::contended())
+        } else if let Some(denial) = denied.get(&index) {
+            Err(Failure::Refused(denial.clone()))
         } else if let Some(&earlier) = first.get(order.key.as_str()) {
             same_again(&orders[earlier].key, &order.key, &decisions.answers[earlier])
         } else if let Some(known) = known.get(order.key.as_str()) {
@@ -201,14 +204,12 @@ fn draft(accounts: &mut Accounts, order: &Order, id: Uuid) -> Result<Draft, Prob
     match &order.what {
         What::Deposit { to } => {
             let account = accounts.get(*to)?;
-            check_cash(account, order)?;
             account.require(amount.currency)?;
             let legs = vec![Leg::house(CASH, minus), account.credit(amount.minor)?];
             let draft = Draft::new(id, PostingKind::Deposit, &to.to_string(), amount, &order.text);
             Ok(Draft { legs, ..draft })
         }
         What::Withdrawal { from } => {
-            check_cash(accounts.get(*from)?, order)?;
             let legs = leave(accounts, *from, amount, CASH)?;
             let draft = Draft::new(id, PostingKind::Withdrawal, &from.to_string(), amount, &order.text);
             Ok(Draft { legs: legs.into(), ..draft })
@@ -231,14 +232,6 @@ fn draft(accounts: &mut Accounts, order: &Order, id: Uuid) -> Result<Draft, Prob
             Ok(Draft { state, to_account: Some(to.to_string()), legs: legs.into(), ..draft })
         }
     }
-}
-
-/// Cash is in the hands of officers: where there are some, nobody else orders it in or out.
-fn check_cash(account: &Account, order: &Order) -> Result<(), Problem> {
-    if account.is_staffed && !order.is_judged {
-        return Err(Problem::new(Code::Forbidden, officers::NEEDED));
-    }
-    Ok(())
 }
 
 /// Money leaves the unit's accounts for somewhere else, by way of a house account.

@@ -15,6 +15,8 @@ use crate::clearing::Payments;
 use crate::ledger::{
     Accounts, LOCK, LOCK_FREE, PAGE_FOR_KEYS, Page, PostingKind, Rows, Usage, read_conditions,
 };
+use crate::policy::lookup::{AccountUse, denials};
+use crate::policy::{Mode, Principal};
 
 /// Entries of an order.
 const ENTRIES_MAX: usize = 2;
@@ -44,16 +46,17 @@ pub(crate) struct Writes {
 }
 
 impl Batch for Ledger {
-    type Order = Order;
+    type Order = (Principal, Order);
     type Answer = Answer;
     type Writes = Writes;
 
-    fn claims(order: &Order, name: &mut dyn FnMut(u64)) {
+    fn claims((_, order): &Self::Order, name: &mut dyn FnMut(u64)) {
         name(claim(order.key.as_str()));
         order.accounts().for_each(|account| name(claim(account)));
     }
 
-    async fn decide(&self, door: Door<'_>, orders: &[&Order]) -> Result<Decided<Self>, Failure> {
+    async fn decide(&self, door: Door<'_>, requests: &[&Self::Order]) -> Result<Decided<Self>, Failure> {
+        let orders: Vec<&Order> = requests.iter().map(|(_, order)| order).collect();
         let numbers: BTreeSet<AccountNumber> = orders.iter().flat_map(|order| order.accounts()).collect();
         let accounts: Vec<String> = numbers.iter().map(ToString::to_string).collect();
         let keys: Vec<&str> = orders.iter().map(|order| order.key.as_str()).collect();
@@ -81,8 +84,17 @@ impl Batch for Ledger {
         let mut page = Page::of(page)?;
         accounts.read_restrictions(&tx, page.day()).await?;
         read_conditions(&tx, &mut accounts, &mut page, orders.len()).await?;
+        let mut uses = Vec::with_capacity(requests.len());
+        for (principal, order) in requests {
+            uses.push(AccountUse {
+                principal,
+                account: order.subject(),
+                owner: accounts.owner(order.subject()),
+            });
+        }
+        let denied = denials(&tx, Mode::Write, &uses).await?;
         let decisions =
-            decide(&mut accounts, &known, |account| busy.contains(&account), orders, Uuid::now_v7)?;
+            decide(&mut accounts, &known, |account| busy.contains(&account), &denied, &orders, Uuid::now_v7)?;
         decisions.outbox.announce(&tx);
         let rows = Rows::of(decisions.drafts, &mut page)?;
         let usage = Usage::of(&accounts);

@@ -56,8 +56,6 @@ pub(crate) struct Order {
     pub(crate) trace: Option<Trace>,
     /// The id its posting gets; a fresh one if none is said.
     pub(crate) posting: Option<Uuid>,
-    /// True if it was judged who may order it (`crate::officers`); else it is a customer's.
-    pub(crate) is_judged: bool,
 }
 
 impl Order {
@@ -71,12 +69,15 @@ impl Order {
         let minor = amount.minor.to_string();
         let parts = [word, &account, &to, &minor, amount.currency.code(), text].map(str::as_bytes);
         let (key, trace) = (RequestKey::new(key, &parts), Trace::current());
-        Self { key, what, amount, text: text.to_owned(), trace, posting: None, is_judged: false }
+        Self { key, what, amount, text: text.to_owned(), trace, posting: None }
     }
 
-    /// The same, once it was judged who may order it.
-    pub(crate) fn judged(self) -> Self {
-        Self { is_judged: true, ..self }
+    /// The account that the caller must be authorized for: the payer's, or the receiver's for a cash deposit.
+    pub(crate) fn subject(&self) -> AccountNumber {
+        match self.what {
+            What::Deposit { to } => to,
+            What::Withdrawal { from } | What::Transfer { from, .. } | What::Payment { from, .. } => from,
+        }
     }
 
     /// Accounts of this unit that it concerns.

@@ -6,7 +6,7 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::response::{IntoResponse, Response};
-use dujiang_sdk::{Code, Failure, Parameters, Problem, Rejection, UnitContext};
+use dujiang_sdk::{Code, Failure, Parameters, Problem, Rejection};
 use http::HeaderValue;
 use http::header::CONTENT_TYPE;
 use serde::Deserialize;
@@ -14,6 +14,7 @@ use utoipa::IntoParams;
 
 use super::event::Event;
 use super::read::{Wanted, read};
+use crate::access::Access;
 use crate::{Bank, input};
 
 /// Many events at a time, in JSON.
@@ -58,7 +59,7 @@ pub(crate) struct Page {
 )]
 pub(crate) async fn list_events(
     State(bank): State<Arc<Bank>>,
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
     Parameters(page): Parameters<Page>,
 ) -> Result<Response, Rejection> {
@@ -68,14 +69,14 @@ pub(crate) async fn list_events(
         let detail = format!("after is from 0 on, limit from 1 to {PAGE_MAX}, wait_ms up to {WAIT_MS_MAX}");
         return Err(Rejection::new(Code::RequestInvalid, detail));
     }
-    input::own_account(&context, &account)?;
+    input::own_account(&access, &account)?;
     let Ok(_turn) = bank.readers.try_acquire() else {
         return Err(
             Failure::not_done(Code::Overloaded, "too many consumers read events at the moment").into()
         );
     };
     let wait = Duration::from_millis(wait_ms.into());
-    let events = read(&context, Wanted { after: page.after, limit: limit.into(), wait }).await?;
+    let events = read(access.whole_unit()?, Wanted { after: page.after, limit: limit.into(), wait }).await?;
     let mut answer = Json(events).into_response();
     answer.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static(MEDIA_TYPE));
     Ok(answer)

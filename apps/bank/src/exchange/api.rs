@@ -2,16 +2,17 @@
 
 use axum::Json;
 use axum::extract::Path;
-use dujiang_sdk::{Code, Failure, Problem, Rejection, Reply, Transaction, UnitContext, Work, Write};
+use dujiang_sdk::{Code, Failure, Problem, Rejection, Reply, Transaction, Work, Write};
 use dujiang_types::Currency;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::Exchanged;
 use super::rates::{self, ExchangeRate, ExchangeRateRequest};
-use super::{Convert, Exchanged};
+use crate::access::Access;
 use crate::catalog::api::own;
 use crate::input::{self, Amount};
-use crate::officers::{self, OfficerOrder, Task, Token};
+use crate::officers::{OfficerOrder, Task};
 
 /// An exchange that is wanted.
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
@@ -42,30 +43,25 @@ pub(crate) struct ExchangeRequest {
     ),
 )]
 pub(crate) async fn exchange(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(account): Path<String>,
     write: Write<ExchangeRequest>,
 ) -> Result<Reply, Rejection> {
     let amount = write.body.amount.check()?;
     let text = input::text(&write.body.text)?;
-    let from = input::own_account(&context, &account)?;
+    let from = input::own_account(&access, &account)?;
     let to = input::account(&write.body.to)?;
-    if !context.unit().owns(to.slot()) {
+    if !access.unit().owns(to.slot()) {
         let detail = "money is exchanged within a unit: exchange first, then transfer";
         return Err(Rejection::new(Code::AccountElsewhere, detail));
     }
-    if token.is_there() {
-        let task = Task::Exchange { from, to, amount, text: text.to_owned() };
-        return Ok(officers::order(&context, token, &write.key, task).await?);
-    }
-    let work = Convert { from, to, amount, text, key: write.key.as_str() };
-    Ok(context.once(&write.key, &work).await?)
+    Ok(access.order(&write.key, Task::Exchange { from, to, amount, text: text.to_owned() }).await?)
 }
 
 /// Announces what the bank pays and takes for a currency, from a moment on.
 #[utoipa::path(
     post, path = "/v1/rates/{name}/exchange", tag = "exchange", request_body = ExchangeRateRequest,
+    operation_id = "announce_exchange_rate",
     params(
         ("name" = String, Path, description = "The currency in small letters, as usd"),
         ("Idempotency-Key" = String, Header, description = "Fresh for every new write"),
@@ -78,14 +74,13 @@ pub(crate) async fn exchange(
     ),
 )]
 pub(crate) async fn announce(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(name): Path<String>,
     write: Write<ExchangeRateRequest>,
 ) -> Result<Reply, Rejection> {
-    own(&context, &name)?;
+    own(&access, &name)?;
     rates::currency(&name)?;
-    Ok(officers::order(&context, token, &write.key, Task::ExchangeRate { name, rate: write.body }).await?)
+    Ok(access.order(&write.key, Task::ExchangeRate { name, rate: write.body }).await?)
 }
 
 struct List(Currency);
@@ -108,9 +103,9 @@ impl Work for List {
     ),
 )]
 pub(crate) async fn get_rates(
-    context: UnitContext,
+    access: Access,
     Path(name): Path<String>,
 ) -> Result<Json<Vec<ExchangeRate>>, Rejection> {
-    own(&context, &name)?;
-    Ok(Json(context.read(&List(rates::currency(&name)?)).await?))
+    own(&access, &name)?;
+    Ok(Json(access.read(&List(rates::currency(&name)?)).await?))
 }

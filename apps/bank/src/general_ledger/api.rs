@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use axum::Json;
 use axum::extract::Path;
 use dujiang_bank_general_ledger::{Entry, Side, TrialBalance};
-use dujiang_sdk::{Code, Failure, Parameters, Problem, Rejection, Transaction, UnitContext, Work};
+use dujiang_sdk::{Code, Failure, Parameters, Problem, Rejection, Transaction, Work};
 use dujiang_types::{Currency, Money};
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
@@ -14,6 +14,7 @@ use utoipa::{IntoParams, ToSchema};
 
 use super::tallies::{Days, tallied};
 use super::{centre, numbers, of_entries, parse, parts, year};
+use crate::access::Access;
 use crate::accounts::currency_of;
 use crate::end_of_day::{books, failed};
 use crate::input;
@@ -170,7 +171,8 @@ fn told(day: Date, trial: &TrialBalance) -> Result<Trial, Failure> {
     Ok(Trial { day, balanced: trial.imbalances().is_empty(), books: all.into_values().collect() })
 }
 
-/// The trial balance of the account's unit, at this moment or as it was at the end of a day.
+/// The trial balance of the account's unit, at this moment or as it was at the end of a day. Only the centre sees other
+/// members' books.
 #[utoipa::path(
     get, path = "/v1/accounts/{account}/trial-balance", tag = "business day",
     params(("account" = String, Path, description = "Any account number of the unit"), AsOf),
@@ -181,11 +183,13 @@ fn told(day: Date, trial: &TrialBalance) -> Result<Trial, Failure> {
     ),
 )]
 pub(crate) async fn get_trial_balance(
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
     Parameters(as_of): Parameters<AsOf>,
 ) -> Result<Json<Trial>, Rejection> {
-    input::own_account(&context, &account)?;
+    input::own_account(&access, &account)?;
     let AsOf { day, year_closed } = as_of;
-    Ok(Json(context.read(&Draw { day, year_closed }).await?))
+    let mut trial = access.read(&Draw { day, year_closed }).await?;
+    trial.books.retain(|books| access.member_filter().is_none_or(|member| books.member == member));
+    Ok(Json(trial))
 }

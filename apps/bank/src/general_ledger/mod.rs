@@ -23,10 +23,8 @@ use dujiang_types::Money;
 use crate::catalog;
 use crate::end_of_day::{BANK, books, key, key_of, place, principal};
 use crate::ledger::Leg;
+use crate::policy::CENTRE;
 pub(crate) use turnover::{numbers, of_entries, parts};
-
-/// The centre over which members clear, and the branch of every member that clears for the others: no customer's.
-pub(crate) const CENTRE: &str = "0000";
 
 /// Where branches and members clear.
 pub(crate) fn centre() -> Result<&'static Centre, Failure> {

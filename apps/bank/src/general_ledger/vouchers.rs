@@ -6,7 +6,7 @@ use axum::Json;
 use axum::extract::Path;
 use dujiang_bank_general_ledger::voucher::{self, VoucherError};
 use dujiang_bank_general_ledger::{Code as LedgerCode, Entry, Place, Side};
-use dujiang_sdk::{Code, Failure, Outcome, Problem, Rejection, Reply, Transaction, UnitContext, Work, Write};
+use dujiang_sdk::{Code, Failure, Outcome, Problem, Rejection, Reply, Transaction, Work, Write};
 use dujiang_types::Money;
 use jiff::Timestamp;
 use jiff::civil::Date;
@@ -16,6 +16,7 @@ use utoipa::ToSchema;
 use uuid::Uuid;
 
 use super::{leg, parse};
+use crate::access::Access;
 use crate::accounts::{created_at, currency_of};
 use crate::back_dated::within_reach;
 use crate::end_of_day::{BANK, books, place};
@@ -23,7 +24,7 @@ use crate::engine::Receipt;
 use crate::input::{self, Amount};
 use crate::ledger::{Accounts, Draft, PostingKind, PostingState};
 use crate::officers::api::own_member;
-use crate::officers::{self, OfficerOrder, Task, Token, members};
+use crate::officers::{OfficerOrder, Task, members};
 use crate::postings::{REVERSED, ReversalRequest};
 
 macro_rules! vouchers {
@@ -295,7 +296,7 @@ impl Work for Get<'_> {
     }
 }
 
-/// Books between accounts of the general ledger by hand. Once the bank has officers it takes one of the member, and above a limit two. Codes
+/// Books between accounts of the general ledger by hand. Above the officer's limit it needs approval. Codes
 /// whose balance follows something else, such as customers' deposits, are refused.
 #[utoipa::path(
     post, path = "/v1/members/{member}/vouchers", tag = "vouchers", request_body = VoucherRequest,
@@ -311,15 +312,14 @@ impl Work for Get<'_> {
     ),
 )]
 pub(crate) async fn book_voucher(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(member): Path<String>,
     write: Write<VoucherRequest>,
 ) -> Result<Reply, Rejection> {
-    own_member(&context, &member)?;
+    own_member(&access, &member)?;
     write.body.check(&member)?;
     let task = Task::Voucher { member, voucher: Box::new(write.body) };
-    Ok(officers::order(&context, token, &write.key, task).await?)
+    Ok(access.order(&write.key, task).await?)
 }
 
 /// A voucher with its entries.
@@ -336,12 +336,12 @@ pub(crate) async fn book_voucher(
     ),
 )]
 pub(crate) async fn get_voucher(
-    context: UnitContext,
+    access: Access,
     Path((member, posting)): Path<(String, String)>,
 ) -> Result<Json<VoucherView>, Rejection> {
-    own_member(&context, &member)?;
+    own_member(&access, &member)?;
     let posting = input::posting(&posting)?;
-    Ok(Json(context.read(&Get { member: &member, posting }).await?))
+    Ok(Json(access.read(&Get { member: &member, posting }).await?))
 }
 
 /// Reverses a voucher, once. It counts from the day the voucher does.
@@ -360,14 +360,13 @@ pub(crate) async fn get_voucher(
     ),
 )]
 pub(crate) async fn reverse_voucher(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path((member, posting)): Path<(String, String)>,
     write: Write<ReversalRequest>,
 ) -> Result<Reply, Rejection> {
-    own_member(&context, &member)?;
+    own_member(&access, &member)?;
     let text = input::text(&write.body.text)?.to_owned();
     let posting = input::posting(&posting)?;
     let task = Task::VoucherReversal { member, posting, text };
-    Ok(officers::order(&context, token, &write.key, task).await?)
+    Ok(access.order(&write.key, task).await?)
 }

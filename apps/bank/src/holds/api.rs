@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::Path;
 use dujiang_routing::AccountNumber;
-use dujiang_sdk::{Code, Failure, Problem, Rejection, Reply, Transaction, UnitContext, Work, Write};
+use dujiang_sdk::{Code, Failure, Problem, Rejection, Reply, Transaction, Work, Write};
 use dujiang_types::Money;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -12,6 +12,7 @@ use utoipa::ToSchema;
 use uuid::Uuid;
 
 use super::{Authorise, Capture, FIND, Release, holds, read};
+use crate::access::Access;
 use crate::accounts::{currency_of, not_found};
 use crate::engine::Receipt;
 use crate::input::{self, Amount, Nothing};
@@ -175,7 +176,7 @@ fn hold_id(text: &str) -> Result<Uuid, Problem> {
     ),
 )]
 pub(crate) async fn authorise(
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
     write: Write<HoldRequest>,
 ) -> Result<Reply, Rejection> {
@@ -185,9 +186,9 @@ pub(crate) async fn authorise(
     let seconds = i32::try_from(seconds).ok().filter(|_| (1..=SECONDS_MAX).contains(&seconds));
     let detail = format!("money is held for 1 to {SECONDS_MAX} seconds");
     let seconds = seconds.ok_or_else(|| Rejection::new(Code::RequestInvalid, detail))?;
-    let account = input::own_account(&context, &account)?;
+    let account = input::own_account(&access, &account)?;
     let work = Authorise { account, amount, seconds, text, key: write.key.as_str() };
-    Ok(context.once(&write.key, &work).await?)
+    Ok(access.once(&write.key, &work).await?)
 }
 
 /// What is held on an account, and what is left to be taken out.
@@ -201,11 +202,11 @@ pub(crate) async fn authorise(
     ),
 )]
 pub(crate) async fn list_holds(
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
 ) -> Result<Json<Holds>, Rejection> {
-    let account = input::own_account(&context, &account)?;
-    Ok(Json(context.read(&List(account)).await?))
+    let account = input::own_account(&access, &account)?;
+    Ok(Json(access.read(&List(account)).await?))
 }
 
 /// A hold, also one that has ended.
@@ -222,12 +223,12 @@ pub(crate) async fn list_holds(
     ),
 )]
 pub(crate) async fn get_hold(
-    context: UnitContext,
+    access: Access,
     Path((account, hold)): Path<(String, String)>,
 ) -> Result<Json<Hold>, Rejection> {
-    let account = input::own_account(&context, &account)?;
+    let account = input::own_account(&access, &account)?;
     let hold = hold_id(&hold)?;
-    Ok(Json(context.read(&Get { account, hold }).await?))
+    Ok(Json(access.read(&Get { account, hold }).await?))
 }
 
 /// Pays what is held, or a part of it, to another account. Once: the rest is let go.
@@ -246,25 +247,26 @@ pub(crate) async fn get_hold(
     ),
 )]
 pub(crate) async fn capture(
-    context: UnitContext,
+    access: Access,
     Path((account, hold)): Path<(String, String)>,
     write: Write<CaptureRequest>,
 ) -> Result<Reply, Rejection> {
     let amount = write.body.amount.as_ref().map(Amount::check).transpose()?;
     let text = input::text(&write.body.text)?;
-    let account = input::own_account(&context, &account)?;
+    let account = input::own_account(&access, &account)?;
     let to = input::account(&write.body.to)?;
     if account == to {
         return Err(Rejection::new(Code::RequestInvalid, "payer and receiver are the same account"));
     }
-    let (hold, within) = (hold_id(&hold)?, context.unit().owns(to.slot()));
+    let (hold, within) = (hold_id(&hold)?, access.unit().owns(to.slot()));
     let work = Capture { account, hold, to, within, amount, text, key: write.key.as_str() };
-    Ok(context.once(&write.key, &work).await?)
+    Ok(access.once(&write.key, &work).await?)
 }
 
 /// Lets go of what is held.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/holds/{hold}/release", tag = "holds", request_body = Nothing,
+    operation_id = "release_hold",
     params(
         ("account" = String, Path, description = "Account number"),
         ("hold" = String, Path, description = "Id of one of its holds"),
@@ -277,10 +279,10 @@ pub(crate) async fn capture(
     ),
 )]
 pub(crate) async fn release(
-    context: UnitContext,
+    access: Access,
     Path((account, hold)): Path<(String, String)>,
     write: Write<Nothing>,
 ) -> Result<Reply, Rejection> {
-    let account = input::own_account(&context, &account)?;
-    Ok(context.once(&write.key, &Release { account, hold: hold_id(&hold)? }).await?)
+    let account = input::own_account(&access, &account)?;
+    Ok(access.once(&write.key, &Release { account, hold: hold_id(&hold)? }).await?)
 }

@@ -16,6 +16,7 @@ use uuid::Uuid;
 
 use crate::input::word_of;
 use crate::officers::Task;
+use crate::policy::{Principal, caller_name};
 pub use check::{JournalCheck, JournalLine, journal_checkpoint, journal_lines, journal_name};
 
 /// Records come one after the other; whoever writes one has locked accounts before.
@@ -41,16 +42,22 @@ const CUSTOMER: &str = "
 
 /// Whose act it is.
 #[derive(Debug, Clone, Copy)]
-pub(crate) struct By<'a> {
-    pub(crate) maker: &'a Officer,
-    pub(crate) checker: Option<&'a Officer>,
+pub(crate) enum By<'a> {
+    /// The bank's background work.
+    Program,
+    /// A customer or a channel.
+    Client(&'a Principal),
+    Officer {
+        maker: &'a Officer,
+        checker: Option<&'a Officer>,
+    },
 }
 
 fn actor(officer: &Officer) -> Result<Actor, Failure> {
     Ok(Actor { id: format!("{}/{}", officer.member, officer.id), role: word_of(&officer.role)? })
 }
 
-/// The bank's own program, or a customer's through it.
+/// The bank's own program.
 fn program() -> Actor {
     Actor { id: "bank".into(), role: "program".into() }
 }
@@ -59,10 +66,10 @@ fn program() -> Actor {
 pub(crate) async fn keep(
     tx: &Transaction,
     task: &Task,
-    by: Option<By<'_>>,
+    by: By<'_>,
     done: impl Future<Output = Result<Outcome, Failure>> + Send,
 ) -> Result<Outcome, Failure> {
-    if by.is_none() && !task.is_always_kept() {
+    if !matches!(by, By::Officer { .. }) && !task.is_always_kept() {
         return done.await;
     }
     let (kind, object) = task.object();
@@ -73,10 +80,14 @@ pub(crate) async fn keep(
     let now = snapshot(tx, kind, &object).await?;
     let after = json!({"object": now, "order": task.noted()?, "answer": answer});
     let at = Timestamp::now();
-    let approval =
-        by.and_then(|by| by.checker).map(|checker| Ok::<_, Failure>(Approval { by: actor(checker)?, at }));
+    let (who, checker) = match by {
+        By::Program => (program(), None),
+        By::Client(principal) => (Actor { id: caller_name(principal.claims()), role: "client".into() }, None),
+        By::Officer { maker, checker } => (actor(maker)?, checker),
+    };
+    let approval = checker.map(|checker| Ok::<_, Failure>(Approval { by: actor(checker)?, at }));
     let act = Act {
-        who: by.map(|by| actor(by.maker)).transpose()?.unwrap_or_else(program),
+        who,
         at,
         what: task.name().to_owned(),
         kind: kind.to_owned(),

@@ -16,6 +16,7 @@ use crate::accounts::number_of;
 use crate::end_of_day::BOOKS_MOVE_IT;
 use crate::general_ledger::books_of;
 use crate::input::BALANCE_MINOR_MAX;
+use crate::policy::Owner;
 
 /// What [`Account::of`] reads, and what becomes of accounts that somebody else holds.
 ///
@@ -27,7 +28,7 @@ macro_rules! lock {
         concat!(
             "SELECT account, currency, limit_minor, balance_minor, held_minor, state, blocks,
                 product IN (SELECT code FROM products_with_conditions) AS has_conditions,
-                EXISTS (SELECT FROM officers WHERE active) AS is_staffed, member || '/' || branch || '/' || product AS kept
+                customer, member || '/' || branch || '/' || product AS kept, member
             FROM accounts WHERE account = ANY(ARRAY(SELECT unnest($1::text[]))) ORDER BY account FOR NO KEY UPDATE ",
             $held
         )
@@ -62,8 +63,7 @@ pub(crate) struct Account {
     pub(crate) restrictions: Option<Box<Restrictions>>,
     /// Limits and fees, if its product has some. They hold once [`super::read_conditions`] has read them.
     pub(crate) conditions: Option<Box<Conditions>>,
-    /// True if the bank has officers.
-    pub(crate) is_staffed: bool,
+    pub(crate) owner: Owner,
     /// See `entries.books`.
     pub(crate) books: Arc<str>,
 }
@@ -90,7 +90,7 @@ impl Account {
             blocks,
             restrictions: None,
             conditions: has_conditions.then(Box::default),
-            is_staffed: row.try_get(8)?,
+            owner: Owner { customer: row.try_get(8)?, member: row.try_get(10)? },
             books: books_of(row.try_get(9)?)?,
         })
     }
@@ -283,6 +283,11 @@ impl Accounts {
         self.0.get_mut(&number).ok_or_else(missing)
     }
 
+    /// The owner of an account, if the account exists.
+    pub(crate) fn owner(&self, number: AccountNumber) -> Option<&Owner> {
+        self.0.get(&number).map(|account| &account.owner)
+    }
+
     /// Accounts with something upon them that has to be read.
     pub(super) fn restricted(&mut self) -> impl Iterator<Item = &mut Account> {
         self.0.values_mut().filter(|account| account.is_restricted())
@@ -347,7 +352,7 @@ pub(crate) mod tests {
             blocks: 0,
             restrictions: None,
             conditions: None,
-            is_staffed: false,
+            owner: Owner::default(),
             books: "0001/0001/201101".into(),
         }
     }

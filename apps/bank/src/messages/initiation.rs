@@ -10,12 +10,13 @@ use dujiang_bank_messages::pain001::{self, Initiation, Instruction, Transfer};
 use dujiang_bank_messages::status::{Original, Report};
 use dujiang_bank_messages::{Faults, Terms};
 use dujiang_routing::AccountNumber;
-use dujiang_sdk::{Code, Failure, Problem, Rejection, UnitContext, XmlWrite};
+use dujiang_sdk::{Code, Failure, Problem, Rejection, XmlWrite};
 use jiff::civil::Date;
 use sha2::{Digest, Sha256};
 
 use super::file::Receive;
 use super::{Xml, id_of, outcome, stamp, text_of};
+use crate::access::{Access, Submission};
 use crate::clearing::Payee;
 use crate::engine::Order;
 use crate::input::{self, Amount};
@@ -47,13 +48,13 @@ const ANY_DAY: Terms = Terms { business_day: Date::MIN, days_ahead_max: i32::MAX
 )]
 pub(crate) async fn initiate(
     State(bank): State<Arc<Bank>>,
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
     XmlWrite(bytes): XmlWrite<BYTES_MAX>,
 ) -> Result<(HeaderMap, Xml), Rejection> {
-    let account = input::own_account(&context, &account)?;
+    let account = input::own_account(&access, &account)?;
     let bytes = bytes.to_vec();
-    let (bytes, judged) = judge(&bank, &context, account, bytes).await?;
+    let (bytes, judged) = judge(&bank, &access, account, bytes).await?;
     let file = match judged {
         Ok(file) => file,
         Err(faults) => {
@@ -64,11 +65,15 @@ pub(crate) async fn initiate(
             return Ok((HeaderMap::new(), document(bank.desk.work(refusal).await?)?));
         }
     };
-    let (written, answers) = bulk::submit_each(&bank, &context, orders(&bank, &context, &file)).await?;
+    let (written, answers) = bulk::submit_each(&access, orders(&bank, &access, &file)).await?;
     let report = move || {
         let mut answers = answers.into_iter();
         let missing = || Err(Failure::internal("a transfer has no answer").into_problem());
-        let outcome = |_: &Instruction, _: &Transfer| outcome::of(answers.next().unwrap_or_else(missing));
+        let outcome = |_: &Instruction, _: &Transfer| match answers.next().unwrap_or_else(missing) {
+            Ok(Submission::Decided(answer)) => outcome::of(Ok(answer)),
+            Ok(Submission::Pending { order, .. }) => outcome::awaiting_approval(&order.at),
+            Err(problem) => outcome::of(Err(problem)),
+        };
         Report::to_customer(stamp(), &file, outcome).write_to_customer()
     };
     Ok((written, document(bank.desk.work(report).await?)?))
@@ -83,7 +88,7 @@ type Judged = Result<Initiation, Faults>;
 /// What is in order of a file. It is read twice: which days it may ask for, is known by its number.
 async fn judge(
     bank: &Bank,
-    context: &UnitContext,
+    access: &Access,
     account: AccountNumber,
     bytes: Vec<u8>,
 ) -> Result<(Vec<u8>, Judged), Failure> {
@@ -99,21 +104,21 @@ async fn judge(
         Err(faults) => return Ok((bytes, Err(faults))),
     };
     let digest = Sha256::digest(&bytes);
-    match context.write(&Receive { account, message_id: &message_id, digest: &digest }).await? {
+    match access.annotate(&Receive { account, message_id: &message_id, digest: &digest }).await? {
         Ok(terms) => read(bytes, terms).await,
         Err(faults) => Ok((bytes, Err(faults))),
     }
 }
 
 /// The orders that the transfers of a file are, in its order.
-fn orders(bank: &Bank, context: &UnitContext, file: &Initiation) -> Vec<Result<Order, Problem>> {
+fn orders(bank: &Bank, access: &Access, file: &Initiation) -> Vec<Result<Order, Problem>> {
     let mut orders = Vec::new();
     for instruction in &file.instructions {
-        let payer = payer(context, instruction);
+        let payer = payer(access, instruction);
         for (place, transfer) in places(instruction).zip(&instruction.transfers) {
             orders.push(payer.clone().and_then(|payer| {
                 let key = key(payer, &file.message_id, &instruction.id, place);
-                order(bank, context, &key, payer, instruction, transfer)
+                order(bank, access, &key, payer, instruction, transfer)
             }));
         }
     }
@@ -126,9 +131,9 @@ fn places(instruction: &Instruction) -> impl Iterator<Item = usize> {
     (0..).filter(move |place| !refused.contains(place))
 }
 
-fn payer(context: &UnitContext, instruction: &Instruction) -> Result<AccountNumber, Problem> {
+fn payer(access: &Access, instruction: &Instruction) -> Result<AccountNumber, Problem> {
     let payer = input::account(instruction.debtor_account.id.number())?;
-    context.require(payer.slot()).map_err(|_| {
+    access.require(payer.slot()).map_err(|_| {
         let detail = format!("{payer} is at home in another unit: send its transfers in a file for it");
         Problem::new(Code::AccountElsewhere, detail)
     })?;
@@ -136,7 +141,7 @@ fn payer(context: &UnitContext, instruction: &Instruction) -> Result<AccountNumb
 }
 
 /// The key of a transfer as an order: the same transfer of the same file has the same one. The space in it keeps it apart from
-/// all keys that clients can send.
+/// all keys that clients can send. It is scoped to the payer, not the caller: a file sent by two signatories is paid once.
 fn key(payer: AccountNumber, message_id: &str, instruction: &str, place: usize) -> String {
     let id = id_of(&[&payer.to_string(), message_id, instruction, &place.to_string()]);
     format!("{} {}", pain001::NAME, id.simple())
@@ -145,7 +150,7 @@ fn key(payer: AccountNumber, message_id: &str, instruction: &str, place: usize) 
 /// The order a transfer is: to an account of this bank, or of another one.
 fn order(
     bank: &Bank,
-    context: &UnitContext,
+    access: &Access,
     key: &str,
     payer: AccountNumber,
     instruction: &Instruction,
@@ -162,7 +167,7 @@ fn order(
     let here = |agent: &&Agent| same_bank(agent, &instruction.debtor_agent);
     let Some(agent) = transfer.creditor_agent.as_ref().filter(|agent| !here(agent)) else {
         let request = TransferRequest { to: account.to_owned(), amount, text, value_day: None };
-        return request.order(context.unit(), key, payer);
+        return request.order(access.unit(), key, payer);
     };
     let member = agent.clearing.as_ref().map_or("", |clearing| &clearing.member);
     let name = transfer.creditor.name.as_deref().unwrap_or_default();

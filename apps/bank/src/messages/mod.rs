@@ -86,7 +86,7 @@ pub(crate) fn id_of(parts: &[&str]) -> Uuid {
 
 /// A party by its name, as far as messages have room for it.
 pub(crate) fn party(name: &str) -> Party {
-    Party::named(name.chars().take(NAME_CHARS_MAX).collect::<String>())
+    Party::named(name.trim_start().chars().take(NAME_CHARS_MAX).collect::<String>())
 }
 
 /// The lines that go with a payment, as the one line a posting has.

@@ -24,6 +24,12 @@ pub(crate) fn of(answer: Result<Answer, Problem>) -> Outcome {
     }
 }
 
+/// The status of a transfer that waits for a second officer; `path` locates the pending order.
+pub(super) fn awaiting_approval(path: &str) -> Outcome {
+    let reasons = vec![Reason::new("NARR", &format!("awaiting approval: {path}"))];
+    Outcome { reasons, ..Outcome::plain(Status::Pending) }
+}
+
 /// True if an order may still be carried out: its outcome is not known, or it was not done this time.
 fn is_open(problem: &Problem) -> bool {
     let unknown = [Code::OutcomeUnknown, Code::IdempotencyInProgress, Code::Internal];
@@ -40,6 +46,7 @@ fn reason(code: Code) -> &'static str {
     match code {
         Code::AccountNumberInvalid | Code::AccountNotFound => "AC01",
         Code::AccountBlocked => "AC06",
+        Code::Forbidden => "AG01",
         Code::AmountInvalid => "AM12",
         Code::CurrencyMismatch | Code::CurrencyUnknown => "AM11",
         Code::IdempotencyKeyReused => "AM05",

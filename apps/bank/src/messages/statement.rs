@@ -6,13 +6,14 @@ use axum::extract::{Path, State};
 use dujiang_bank_messages::camt053::{self, Balance, Details, Entry, Statement, Statements, TransactionCode};
 use dujiang_bank_messages::common::Account;
 use dujiang_routing::AccountNumber;
-use dujiang_sdk::{Call, Code, Failure, Problem, Rejection, Transaction, UnitContext, Work};
+use dujiang_sdk::{Call, Code, Failure, Problem, Rejection, Transaction, Work};
 use dujiang_types::{Currency, Money};
 use jiff::civil::Date;
 use tokio_postgres::Row;
 use uuid::Uuid;
 
 use super::{Xml, party, stamp};
+use crate::access::Access;
 use crate::accounts::{currency_of, not_found};
 use crate::ledger::PostingKind;
 use crate::{Bank, input};
@@ -170,6 +171,7 @@ fn code(kind: PostingKind, credit: bool, at_notice: bool) -> TransactionCode {
 /// Statement of an account for a business day that is closed, as `camt.053.001.08`.
 #[utoipa::path(
     get, path = "/v1/accounts/{account}/camt.053/{day}", tag = "messages",
+    operation_id = "get_camt053",
     params(
         ("account" = String, Path, description = "Account number"),
         ("day" = String, Path, description = "The business day, as 2026-11-23"),
@@ -182,12 +184,12 @@ fn code(kind: PostingKind, credit: bool, at_notice: bool) -> TransactionCode {
 )]
 pub(crate) async fn get_statement(
     State(bank): State<Arc<Bank>>,
-    context: UnitContext,
+    access: Access,
     Path((account, day)): Path<(String, String)>,
 ) -> Result<Xml, Rejection> {
-    let account = input::own_account(&context, &account)?;
+    let account = input::own_account(&access, &account)?;
     let day = input::day(&day)?;
-    let statement = context.read(&Read { account, day }).await?;
+    let statement = access.read(&Read { account, day }).await?;
     let write = move || {
         let stamp = stamp();
         camt053::write(&Statements {

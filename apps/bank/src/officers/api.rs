@@ -5,26 +5,27 @@ use axum::extract::Path;
 use dujiang_bank_controls::limits::{Role, Rule};
 use dujiang_bank_parties::{BranchId, MemberId};
 use dujiang_routing::slot_of;
-use dujiang_sdk::{Code, Failure, Problem, Rejection, Reply, Transaction, UnitContext, Work, Write};
+use dujiang_sdk::{Code, Failure, Problem, Rejection, Reply, Transaction, Work, Write};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use uuid::Uuid;
 
-use super::approval::{End, Get, List, OfficerOrder};
-use super::staff::{self, OfficerChange, digest};
-use super::{Task, Token, order};
+use super::Task;
+use super::approval::{Get, List, OfficerOrder};
+use super::staff::{self, OfficerChange};
+use crate::access::Access;
 use crate::input::{self, Nothing};
 
 /// Longest name of an officer or a member.
 pub(super) const NAME_LEN_MAX: usize = 140;
 
 /// A member of the path: well formed, and of the unit the request was routed to.
-pub(crate) fn own_member(context: &UnitContext, member: &str) -> Result<(), Failure> {
+pub(crate) fn own_member(access: &Access, member: &str) -> Result<(), Failure> {
     let invalid = |error: dujiang_bank_parties::institution::InstitutionIdError| {
         Failure::refused(Code::RequestInvalid, error.to_string())
     };
     MemberId::new(member).map_err(invalid)?;
-    context.require(slot_of(member.as_bytes()))
+    access.require(slot_of(member.as_bytes()))
 }
 
 /// An officer as he is to be.
@@ -40,10 +41,6 @@ pub(crate) struct OfficerRequest {
     /// The branch he works in: 1 to 32 of a-z, 0-9 and '-'.
     #[schema(example = "0001", pattern = "^[a-z0-9]{1,32}$")]
     branch: String,
-    /// SHA-256 of his token, 64 hexadecimal digits. The bank never gets to see the token before it is used: make one of 32
-    /// random bytes.
-    #[schema(pattern = "^[0-9a-f]{64}$")]
-    token_sha256: String,
     /// False: he has left.
     #[serde(default = "yes")]
     #[schema(default = true)]
@@ -79,8 +76,8 @@ pub(crate) struct LimitsRequest {
     pub(super) rules: Vec<Rule>,
 }
 
-/// Enters an officer, or changes one. The first one of all is of the centre's head office, and anybody may enter it. It enters the
-/// first one of each member, who is of head office, too; the others are entered by their member's head office.
+/// Registers or changes an officer, whose number is the `sub` of the officer's tokens. A provisioning channel registers the centre's
+/// first two head-office officers; they register the first two of each member, who register the rest.
 #[utoipa::path(
     put, path = "/v1/members/{member}/officers/{officer}", tag = "officers", request_body = OfficerRequest,
     params(
@@ -97,22 +94,20 @@ pub(crate) struct LimitsRequest {
     ),
 )]
 pub(crate) async fn put_officer(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path((member, officer)): Path<(String, String)>,
     write: Write<OfficerRequest>,
 ) -> Result<Reply, Rejection> {
-    own_member(&context, &member)?;
+    own_member(&access, &member)?;
     input::customer_number(&officer)?;
-    let OfficerRequest { name, role, branch, token_sha256, active } = write.body;
+    let OfficerRequest { name, role, branch, active } = write.body;
     input::line("name", &name, NAME_LEN_MAX)?;
     let invalid = |error: dujiang_bank_parties::institution::InstitutionIdError| {
         Rejection::new(Code::RequestInvalid, error.to_string())
     };
     BranchId::new(branch.as_str()).map_err(invalid)?;
-    digest(&token_sha256)?;
-    let change = OfficerChange { member, officer, name, role, branch, token_sha256, active };
-    Ok(order(&context, token, &write.key, Task::Officer(change)).await?)
+    let change = OfficerChange { member, officer, name, role, branch, active };
+    Ok(access.order(&write.key, Task::Officer(change)).await?)
 }
 
 struct Officers<'a>(&'a str);
@@ -135,11 +130,11 @@ impl Work for Officers<'_> {
     ),
 )]
 pub(crate) async fn list_officers(
-    context: UnitContext,
+    access: Access,
     Path(member): Path<String>,
 ) -> Result<Json<Vec<OfficerView>>, Rejection> {
-    own_member(&context, &member)?;
-    Ok(Json(context.read(&Officers(&member)).await?))
+    own_member(&access, &member)?;
+    Ok(Json(access.read(&Officers(&member)).await?))
 }
 
 /// Sets what officers of a member may do. What no rule allows is not allowed.
@@ -157,13 +152,12 @@ pub(crate) async fn list_officers(
     ),
 )]
 pub(crate) async fn put_limits(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(member): Path<String>,
     write: Write<LimitsRequest>,
 ) -> Result<Reply, Rejection> {
-    own_member(&context, &member)?;
-    Ok(order(&context, token, &write.key, Task::Limits { member, rules: write.body.rules }).await?)
+    own_member(&access, &member)?;
+    Ok(access.order(&write.key, Task::Limits { member, rules: write.body.rules }).await?)
 }
 
 struct LimitsOf<'a>(&'a str);
@@ -186,11 +180,11 @@ impl Work for LimitsOf<'_> {
     ),
 )]
 pub(crate) async fn get_limits(
-    context: UnitContext,
+    access: Access,
     Path(member): Path<String>,
 ) -> Result<Json<LimitsRequest>, Rejection> {
-    own_member(&context, &member)?;
-    Ok(Json(context.read(&LimitsOf(&member)).await?))
+    own_member(&access, &member)?;
+    Ok(Json(access.read(&LimitsOf(&member)).await?))
 }
 
 fn order_id(text: &str) -> Result<Uuid, Problem> {
@@ -209,11 +203,11 @@ fn order_id(text: &str) -> Result<Uuid, Problem> {
     ),
 )]
 pub(crate) async fn list_orders(
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
 ) -> Result<Json<Vec<OfficerOrder>>, Rejection> {
-    input::own_account(&context, &account)?;
-    Ok(Json(context.read(&List(&context)).await?))
+    input::own_account(&access, &account)?;
+    Ok(Json(access.read(&List { unit: access.unit(), member: access.member_filter() }).await?))
 }
 
 /// An order of an officer, also one that was done.
@@ -230,12 +224,12 @@ pub(crate) async fn list_orders(
     ),
 )]
 pub(crate) async fn get_order(
-    context: UnitContext,
+    access: Access,
     Path((account, order)): Path<(String, String)>,
 ) -> Result<Json<OfficerOrder>, Rejection> {
-    input::own_account(&context, &account)?;
+    input::own_account(&access, &account)?;
     let order = order_id(&order)?;
-    Ok(Json(context.read(&Get { context: &context, order }).await?))
+    Ok(Json(access.read(&Get { unit: access.unit(), member: access.member_filter(), order }).await?))
 }
 
 /// Approves another officer's order: it is done at once, and once. If it cannot be done it waits on.
@@ -253,26 +247,22 @@ pub(crate) async fn get_order(
     ),
 )]
 pub(crate) async fn approve(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(order): Path<(String, String)>,
     write: Write<Nothing>,
 ) -> Result<Reply, Rejection> {
-    end(&context, token, order, &write, true).await
+    end(&access, order, &write, true).await
 }
 
 /// Ends an order that waits in the unit of that account.
 async fn end(
-    context: &UnitContext,
-    token: Token,
+    access: &Access,
     (account, order): (String, String),
     write: &Write<Nothing>,
     approved: bool,
 ) -> Result<Reply, Rejection> {
-    input::own_account(context, &account)?;
-    let end = End { context, token, order: order_id(&order)?, approved };
-    let signed: &[u8] = if approved { b"approval" } else { b"rejection" };
-    Ok(context.once(&token.sign(&write.key, order.as_bytes(), signed), &end).await?)
+    input::own_account(access, &account)?;
+    Ok(access.review(&write.key, order_id(&order)?, approved).await?)
 }
 
 /// Turns an order down, or takes the own one back.
@@ -290,10 +280,9 @@ async fn end(
     ),
 )]
 pub(crate) async fn reject(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(order): Path<(String, String)>,
     write: Write<Nothing>,
 ) -> Result<Reply, Rejection> {
-    end(&context, token, order, &write, false).await
+    end(&access, order, &write, false).await
 }

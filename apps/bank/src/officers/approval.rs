@@ -1,8 +1,9 @@
 //! Orders that wait for a second person: approved, they are done in the same transaction, once.
 
 use dujiang_bank_controls::limits::{CheckRefusal, Decision, Officer, Role, check};
+use dujiang_bank_parties::mask;
 use dujiang_routing::AccountNumber;
-use dujiang_sdk::{Code, Failure, Outcome, Transaction, UnitContext, Work};
+use dujiang_sdk::{Code, Failure, Outcome, Transaction, Unit, UnitContext, Work};
 use dujiang_types::Money;
 use http::StatusCode;
 use jiff::Timestamp;
@@ -12,9 +13,10 @@ use tokio_postgres::Row;
 use utoipa::ToSchema;
 use uuid::Uuid;
 
-use super::{Entry, Task, Token, forbidden, officer};
+use super::{ACTIVE, Entry, Task, forbidden, officer, registered};
 use crate::accounts::currency_of;
 use crate::input::of_word;
+use crate::policy::{Mode, Principal};
 use crate::{journal, ledger::words};
 
 /// Orders that are shown at once: whoever approves works them off from the oldest.
@@ -32,10 +34,9 @@ macro_rules! orders {
 }
 const FIND: &str = orders!("id = $1");
 const TAKE: &str = orders!("id = $1 FOR NO KEY UPDATE");
-const PENDING: &str = orders!("state = 'pending' AND expires_at > now() ORDER BY id LIMIT $1");
-/// Who has left since has nothing approved any more.
-const MAKER: &str =
-    "SELECT member, officer, role, branch FROM officers WHERE member = $1 AND officer = $2 AND active";
+const PENDING: &str = orders!(
+    "state = 'pending' AND expires_at > now() AND member = coalesce($2, member) ORDER BY id LIMIT $1"
+);
 const END: &str = "UPDATE officer_orders SET state = $2, checker = $3, answer = $4 WHERE id = $1";
 
 words! {
@@ -60,7 +61,7 @@ pub(crate) struct OfficerOrder {
     /// Where it stands.
     state: OrderState,
     /// Where it is found, approved (`/approval`) and turned down (`/rejection`).
-    at: String,
+    pub(crate) at: String,
     /// The order, whole.
     #[schema(value_type = Object)]
     task: Value,
@@ -97,17 +98,21 @@ pub(super) fn answer(outcome: &Outcome) -> Result<Value, Failure> {
 }
 
 impl OfficerOrder {
-    fn of(row: &Row, context: &UnitContext) -> Result<Self, Failure> {
+    fn of(row: &Row, unit: &Unit) -> Result<Self, Failure> {
         let order: Uuid = row.try_get("id")?;
         // Any account names the unit.
-        let any = context.unit().first_slot().and_then(|slot| AccountNumber::new(slot, 0));
+        let any = unit.first_slot().and_then(|slot| AccountNumber::new(slot, 0));
         let any = any.ok_or_else(|| Failure::internal("the unit owns no slot"))?;
         let amount: Option<i64> = row.try_get("amount_minor")?;
+        let mut task: Value = row.try_get("task")?;
+        if let Some(Value::String(number)) = task.pointer_mut("/relation/holder/document/number") {
+            *number = mask::number(number);
+        }
         Ok(Self {
             order,
             state: OrderState::parse(row.try_get("state")?)?,
             at: format!("/v1/accounts/{any}/orders/{order}"),
-            task: row.try_get("task")?,
+            task,
             amount: amount.map(|minor| Ok::<_, Failure>(Money::new(minor, currency_of(row)?))).transpose()?,
             member: row.try_get("member")?,
             maker: row.try_get("maker")?,
@@ -119,8 +124,8 @@ impl OfficerOrder {
         })
     }
 
-    pub(super) async fn read(tx: &Transaction, context: &UnitContext, order: Uuid) -> Result<Self, Failure> {
-        Self::of(&tx.query_opt(FIND, &[&order]).await?.ok_or_else(|| not_found(order))?, context)
+    pub(super) async fn read(tx: &Transaction, unit: &Unit, order: Uuid) -> Result<Self, Failure> {
+        Self::of(&tx.query_opt(FIND, &[&order]).await?.ok_or_else(|| not_found(order))?, unit)
     }
 }
 
@@ -130,65 +135,79 @@ fn not_found(order: Uuid) -> Failure {
 
 /// Looks at an order.
 pub(super) struct Get<'a> {
-    pub(super) context: &'a UnitContext,
+    pub(super) unit: &'a Unit,
+    /// Only this member's orders are visible.
+    pub(super) member: Option<&'a str>,
     pub(super) order: Uuid,
 }
 
 impl Work for Get<'_> {
     type Output = OfficerOrder;
     async fn run(&self, tx: &Transaction) -> Result<OfficerOrder, Failure> {
-        OfficerOrder::read(tx, self.context, self.order).await
+        let order = OfficerOrder::read(tx, self.unit, self.order).await?;
+        if self.member.is_some_and(|member| member != order.member) {
+            return Err(forbidden("the order belongs to another member"));
+        }
+        Ok(order)
     }
 }
 
 /// Orders of the unit that wait, the oldest first.
-pub(super) struct List<'a>(pub(super) &'a UnitContext);
+pub(super) struct List<'a> {
+    pub(super) unit: &'a Unit,
+    /// Only this member's orders are listed.
+    pub(super) member: Option<&'a str>,
+}
 
 impl Work for List<'_> {
     type Output = Vec<OfficerOrder>;
     async fn run(&self, tx: &Transaction) -> Result<Vec<OfficerOrder>, Failure> {
-        let rows = tx.query(PENDING, &[&SHOWN_MAX]).await?;
-        rows.iter().map(|row| OfficerOrder::of(row, self.0)).collect()
+        let rows = tx.query(PENDING, &[&SHOWN_MAX, &self.member]).await?;
+        rows.iter().map(|row| OfficerOrder::of(row, self.unit)).collect()
     }
 }
 
 /// Ends an order that waits.
-pub(super) struct End<'a> {
-    pub(super) context: &'a UnitContext,
-    pub(super) token: Token,
-    pub(super) order: Uuid,
-    /// Else it is turned down.
-    pub(super) approved: bool,
+pub(crate) struct End<'a> {
+    pub(crate) context: &'a UnitContext,
+    pub(crate) principal: &'a Principal,
+    pub(crate) order: Uuid,
+    /// False to reject it.
+    pub(crate) approved: bool,
 }
 
 impl Work for End<'_> {
     type Output = Outcome;
     async fn run(&self, tx: &Transaction) -> Result<Outcome, Failure> {
-        let named = || forbidden("name an officer by `Authorization: Bearer TOKEN`");
-        let checker = self.token.officer(tx).await?.ok_or_else(named)?;
+        let checker = registered(tx, self.principal, Mode::Write).await?;
         let row = tx.query_opt(TAKE, &[&self.order]).await?.ok_or_else(|| not_found(self.order))?;
-        let waiting = OfficerOrder::of(&row, self.context)?;
+        let waiting = OfficerOrder::of(&row, self.context.unit())?;
+        if checker.member.as_str() != waiting.member {
+            return Err(forbidden(CheckRefusal::OtherMember));
+        }
         if waiting.state != OrderState::Pending {
             return Err(Failure::refused(Code::Refused, format!("the order is {} already", waiting.state)));
         }
-        let maker = tx.query_opt(MAKER, &[&waiting.member, &waiting.maker]).await?;
+        let maker = tx.query_opt(ACTIVE, &[&waiting.member, &waiting.maker]).await?;
         let maker = maker.as_ref().map(officer).transpose()?;
-        let task: Task = serde_json::from_value(waiting.task.clone())
+        let task: Task = serde_json::from_value(row.try_get("task")?)
             .map_err(|error| Failure::internal(format!("order {}: {error}", self.order)))?;
         let needs = waiting.needs.ok_or_else(|| Failure::internal("an order waits for nobody"))?;
         let answer = if self.approved {
             let left = || forbidden("who has entered it is no officer any more: turn it down");
             let maker = maker.ok_or_else(left)?;
+            // The responsible member may have changed since the order was entered.
+            task.authorize(tx, self.principal).await?;
             let needs = needs_now(tx, &task, &maker, needs).await?;
             check(needs, &maker, &checker).map_err(forbidden)?;
             Some(self.carry_out(tx, &task, &maker, &checker).await?)
         } else {
             // Whoever has entered it may take it back; others turn down what they could approve.
-            let is_own = checker.id == waiting.maker && checker.member.as_str() == waiting.member;
+            let is_own = checker.id == waiting.maker;
             match &maker {
                 _ if is_own => {}
                 Some(maker) => check(needs, maker, &checker).map_err(forbidden)?,
-                None if checker.member.as_str() == waiting.member && checker.role >= needs => {}
+                None if checker.role >= needs => {}
                 None => return Err(forbidden(CheckRefusal::RoleTooLow)),
             }
             journal::rejected(tx, &task, &checker, self.order).await?;
@@ -196,7 +215,7 @@ impl Work for End<'_> {
         };
         let state = if self.approved { OrderState::Done } else { OrderState::Rejected };
         tx.query(END, &[&self.order, &state.as_str(), &checker.id, &answer]).await?;
-        Outcome::json(StatusCode::CREATED, &OfficerOrder::read(tx, self.context, self.order).await?)
+        Outcome::json(StatusCode::CREATED, &OfficerOrder::read(tx, self.context.unit(), self.order).await?)
     }
 }
 
@@ -219,8 +238,8 @@ impl End<'_> {
         checker: &Officer,
     ) -> Result<Value, Failure> {
         let key = format!("order {}", self.order);
-        let by = journal::By { maker, checker: Some(checker) };
+        let by = journal::By::Officer { maker, checker: Some(checker) };
         let done = Box::pin(task.carry_out(tx, self.context, &key, Some(&maker.id)));
-        answer(&journal::keep(tx, task, Some(by), done).await?)
+        answer(&journal::keep(tx, task, by, done).await?)
     }
 }

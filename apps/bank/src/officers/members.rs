@@ -2,14 +2,15 @@
 
 use axum::Json;
 use axum::extract::Path;
-use dujiang_sdk::{Code, Failure, Outcome, Problem, Rejection, Reply, Transaction, UnitContext, Work, Write};
+use dujiang_sdk::{Code, Failure, Outcome, Problem, Rejection, Reply, Transaction, Work, Write};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::api::{NAME_LEN_MAX, own_member};
 use super::staff::{self, KIND, LOCK, Told};
-use super::{OfficerOrder, Task, Token, order};
+use super::{OfficerOrder, Task};
+use crate::access::Access;
 use crate::catalog::api::Published;
 use crate::input::{self, Nothing};
 use crate::other_units::OtherUnits;
@@ -70,7 +71,7 @@ pub(super) async fn put(
     tx.query(PUT, &[&member, &request.name, &revision]).await.map(drop)
 }
 
-/// Enters a member of the group, or changes its name. Once anybody has officers it takes the centre's head office.
+/// Enters a member of the group, or changes its name. Reserved for the centre.
 #[utoipa::path(
     put, path = "/v1/members/{member}", tag = "officers", request_body = MemberRequest,
     params(
@@ -86,14 +87,13 @@ pub(super) async fn put(
     ),
 )]
 pub(crate) async fn put_member(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(member): Path<String>,
     write: Write<MemberRequest>,
 ) -> Result<Reply, Rejection> {
-    own_member(&context, &member)?;
+    own_member(&access, &member)?;
     input::line("name", &write.body.name, NAME_LEN_MAX)?;
-    Ok(order(&context, token, &write.key, Task::Member { member, request: write.body }).await?)
+    Ok(access.order(&write.key, Task::Member { member, request: write.body }).await?)
 }
 
 struct Publish<'a> {
@@ -129,13 +129,13 @@ impl Work for Publish<'_> {
     ),
 )]
 pub(crate) async fn publish_member(
-    context: UnitContext,
+    access: Access,
     Path(member): Path<String>,
     write: Write<Nothing>,
 ) -> Result<Reply, Rejection> {
-    own_member(&context, &member)?;
-    let work = Publish { member: &member, others: OtherUnits::of(&context) };
-    Ok(context.once(&write.key, &work).await?)
+    own_member(&access, &member)?;
+    let work = Publish { member: &member, others: OtherUnits::of(access.whole_unit()?) };
+    Ok(access.whole_unit()?.once(&write.key, &work).await?)
 }
 
 struct Get<'a>(&'a str);
@@ -158,9 +158,9 @@ impl Work for Get<'_> {
     ),
 )]
 pub(crate) async fn get_member(
-    context: UnitContext,
+    access: Access,
     Path(member): Path<String>,
 ) -> Result<Json<MemberRequest>, Rejection> {
-    own_member(&context, &member)?;
-    Ok(Json(context.read(&Get(&member)).await?))
+    own_member(&access, &member)?;
+    Ok(Json(access.read(&Get(&member)).await?))
 }

@@ -1,6 +1,7 @@
 //! Officers and their limits: written at one unit, told to the others.
 //!
-//! They begin with the centre's head office. It enters the first one of each member, whose head office enters the rest.
+//! A provisioning channel registers the centre's first two head-office officers. They register the first two of each member, who
+//! register the rest. Every change by an officer therefore has a second officer to approve it.
 
 use dujiang_bank_controls::limits::{Limits, Role, Rule};
 use dujiang_sdk::{Code, Failure, Message, Outcome, Transaction};
@@ -10,9 +11,9 @@ use tokio_postgres::Row;
 
 use super::api::{LimitsRequest, OfficerView};
 use super::members::{self, MemberRequest};
-use crate::general_ledger::CENTRE;
 use crate::input::{of_word, word_of};
 use crate::other_units::OtherUnits;
+use crate::policy::CENTRE;
 
 /// The kind of message.
 pub(crate) const KIND: &str = "staff";
@@ -20,18 +21,17 @@ pub(crate) const KIND: &str = "staff";
 /// Changes of a unit's officers and members come one after the other.
 pub(super) const LOCK: &str = "SELECT pg_advisory_xact_lock(1684826988, 4)";
 const REVISION: &str = "SELECT revision FROM officers WHERE member = $1 AND officer = $2";
-const SAME_TOKEN: &str = "SELECT FROM officers WHERE token = $3 AND (member, officer) <> ($1, $2)";
-const HAS_HEAD: &str = "SELECT FROM officers WHERE member = $1 AND active AND role = 'head_office' LIMIT 1";
+const HEADS: &str = "SELECT count(*) FROM officers WHERE member = $1 AND active AND role = 'head_office'";
 const PUT: &str = "
-    INSERT INTO officers (member, officer, name, role, branch, token, active, revision)
-    VALUES ($1, $2, $3, $4, $5, $6, $7, $8)
+    INSERT INTO officers (member, officer, name, role, branch, active, revision)
+    VALUES ($1, $2, $3, $4, $5, $6, $7)
     ON CONFLICT (member, officer) DO UPDATE SET name = excluded.name, role = excluded.role, branch = excluded.branch,
-        token = excluded.token, active = excluded.active, revision = excluded.revision
+        active = excluded.active, revision = excluded.revision
     WHERE officers.revision < excluded.revision";
 const LIST: &str =
     "SELECT officer, name, role, branch, active FROM officers WHERE member = $1 ORDER BY officer";
 const ALL: &str = "
-    SELECT officer, name, role, branch, encode(token, 'hex') AS token, active, revision FROM officers WHERE member = $1";
+    SELECT officer, name, role, branch, active, revision FROM officers WHERE member = $1";
 const LIMITS: &str = "SELECT rules, revision FROM officer_limits WHERE member = $1";
 const PUT_LIMITS: &str = "
     INSERT INTO officer_limits (member, rules, revision) VALUES ($1, $2, $3)
@@ -46,8 +46,6 @@ pub(crate) struct OfficerChange {
     pub(super) name: String,
     pub(super) role: Role,
     pub(super) branch: String,
-    /// SHA-256 of the token, as hexadecimal digits.
-    pub(super) token_sha256: String,
     pub(super) active: bool,
 }
 
@@ -67,7 +65,7 @@ impl OfficerChange {
         let before = tx.query_opt(REVISION, &[&self.member, &self.officer]).await?;
         let before: i32 = before.map(|row| row.try_get(0)).transpose()?.unwrap_or(0);
         self.put(tx, before + 1).await?;
-        if !has_head(tx, CENTRE).await? || !has_head(tx, &self.member).await? {
+        if heads(tx, CENTRE).await? == 0 || heads(tx, &self.member).await? == 0 {
             let detail = format!(
                 "head office comes first, that of {CENTRE} before any other's, and is dismissed last"
             );
@@ -85,38 +83,20 @@ impl OfficerChange {
     }
 
     async fn put(&self, tx: &Transaction, revision: i32) -> Result<(), Failure> {
-        let token: Vec<u8> = digest(&self.token_sha256).map_err(Failure::Refused)?;
-        if !tx.query(SAME_TOKEN, &[&self.member, &self.officer, &token]).await?.is_empty() {
-            return Err(Failure::refused(
-                Code::AlreadyExists,
-                "another officer has this token: make a fresh one",
-            ));
-        }
         let role = word_of(&self.role)?;
         let (member, officer, name, branch) = (&self.member, &self.officer, &self.name, &self.branch);
-        tx.query(PUT, &[member, officer, name, &role, branch, &token, &self.active, &revision])
-            .await
-            .map(drop)
+        tx.query(PUT, &[member, officer, name, &role, branch, &self.active, &revision]).await.map(drop)
     }
 }
 
-async fn has_head(tx: &Transaction, member: &str) -> Result<bool, Failure> {
-    Ok(tx.query_opt(HAS_HEAD, &[&member]).await?.is_some())
+async fn heads(tx: &Transaction, member: &str) -> Result<i64, Failure> {
+    Ok(tx.query_one(HEADS, &[&member]).await?.try_get(0)?)
 }
 
-/// Whose head office says who a member's officers are, and what they may do: its own; the centre's as long as there is none.
-pub(super) async fn head_of<'m>(tx: &Transaction, member: &'m str) -> Result<&'m str, Failure> {
+/// True if the member has the two head-office officers that maker-checker needs.
+pub(super) async fn is_self_managed(tx: &Transaction, member: &str) -> Result<bool, Failure> {
     members::require(tx, member).await?;
-    Ok(if has_head(tx, member).await? { member } else { CENTRE })
-}
-
-/// The bytes of a digest that is written as hexadecimal digits.
-pub(super) fn digest(text: &str) -> Result<Vec<u8>, dujiang_types::Problem> {
-    let digest = text.parse::<dujiang_bank_controls::journal::Digest>();
-    let digest = digest.map_err(|error| {
-        dujiang_types::Problem::new(Code::RequestInvalid, format!("token_sha256: {error}"))
-    })?;
-    Ok(digest.as_bytes().to_vec())
+    Ok(heads(tx, member).await? >= 2)
 }
 
 /// Changes what officers of a member may do, and tells the other units.
@@ -164,7 +144,6 @@ pub(super) async fn all_of(tx: &Transaction, member: &str) -> Result<Vec<Told>, 
             name: row.try_get("name")?,
             role: of_word(row.try_get("role")?)?,
             branch: row.try_get("branch")?,
-            token_sha256: row.try_get("token")?,
             active: row.try_get("active")?,
         };
         all.push(Told::Officer { revision: row.try_get("revision")?, change });

@@ -1,50 +1,38 @@
-//! What an officer can order: written down whole, so that it is the same whether it is done at once or after an approval.
+//! What a principal can order: written down whole, so that it is the same whether it is done at once or after an approval.
 
-use dujiang_bank_controls::duties::Duty;
-use dujiang_bank_controls::limits::{Business, Rule};
-use dujiang_bank_parties::MemberId;
+use dujiang_bank_controls::limits::Rule;
 use dujiang_bank_parties::state::{BlockReason, BlockScope, PartyStep, Step};
 use dujiang_bank_rules::product::Product;
 use dujiang_routing::AccountNumber;
-use dujiang_sdk::{Code, Failure, Outcome, Transaction, UnitContext, Work};
+use dujiang_sdk::{Failure, Outcome, Transaction, UnitContext, Work};
 use dujiang_types::Money;
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
-use tokio_postgres::Row;
-use tokio_postgres::types::ToSql;
 use uuid::Uuid;
 
 use super::members::{self, MemberRequest};
 use super::staff::{self, OfficerChange};
-use crate::accounts::{Opening, currency_of, not_found};
+use crate::accounts::Opening;
 use crate::catalog::api::{
     AddLaunch, AddVersion, Announce, AnnounceTable, LaunchRequest, RateRequest, TableRequest,
 };
-use crate::credit::OpenCredit;
+use crate::clearing::Payee;
+use crate::credit::{Draw, OpenCredit};
+use crate::customers;
 use crate::end_of_day::api::TakeCutOff;
 use crate::engine::{Alone, Order, What};
 use crate::exchange;
-use crate::general_ledger::CENTRE;
 use crate::general_ledger::vouchers::{self, VoucherRequest};
 use crate::lending::Lend;
 use crate::other_units::OtherUnits;
 use crate::parties::api::{DocumentRequest, RelationRequest};
 use crate::parties::{EndRelation, Relate, Show, TakeStep};
 use crate::postings::Reverse;
-use crate::repayment::GiveUp;
+use crate::repayment::{Early, GiveUp, Pay};
 use crate::states::{Close, Lay, Lift, Take};
 use crate::suspense;
-
-const MEMBER: &str = "SELECT member FROM accounts WHERE account = $1";
-/// Locked: nothing more comes in between its being weighed and being done.
-const BALANCE: &str =
-    "SELECT balance_minor AS minor, currency FROM accounts WHERE account = $1 FOR NO KEY UPDATE";
-const HELD_FAST: &str = "
-    SELECT coalesce(account_blocks.amount_minor, balance_minor) AS minor, currency
-    FROM account_blocks JOIN accounts USING (account) WHERE account = $1 AND block = $2";
-const POSTED: &str = "SELECT amount_minor AS minor, currency FROM postings WHERE posting = $1";
-const KEPT: &str = "SELECT amount_minor AS minor, currency FROM suspense WHERE item = $1";
+use crate::time_deposits::{Notify, Open, Withdraw};
 
 /// An order.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
@@ -56,6 +44,28 @@ pub(crate) enum Task {
     Withdrawal { from: AccountNumber, amount: Money, text: String, value_day: Option<Date> },
     /// Money goes from one account to another.
     Transfer { from: AccountNumber, to: AccountNumber, amount: Money, text: String, value_day: Option<Date> },
+    /// A payment to another bank.
+    Payment { from: AccountNumber, to: Payee, amount: Money, text: String },
+    /// A time deposit is opened from a current account.
+    TimeDeposit {
+        from: AccountNumber,
+        product: String,
+        amount: Money,
+        months: Option<u16>,
+        renews: Option<bool>,
+    },
+    /// A time deposit is withdrawn; in full if there is no amount.
+    TimeDepositWithdrawal { account: AccountNumber, amount: Option<Money> },
+    /// Notice of a withdrawal is given, or cancelled if `None`.
+    Notice { account: AccountNumber, notice: Option<(Money, Date)> },
+    /// Revolving credit is drawn.
+    Draw { account: AccountNumber, amount: Money },
+    /// An amount due on a loan is paid.
+    Repayment { loan: AccountNumber, amount: Money },
+    /// A loan is repaid early; in full if there is no amount.
+    EarlyRepayment { loan: AccountNumber, principal: Option<Money> },
+    /// A customer is registered or renamed.
+    Customer { customer: String, name: String, member: Option<String> },
     /// A posting is undone.
     Reversal { account: AccountNumber, posting: Uuid, text: String },
     /// A block is laid upon an account.
@@ -117,41 +127,15 @@ pub(crate) enum Task {
     CutOff { day: Date },
 }
 
-/// By what it is judged who may do it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) enum Weight {
-    /// An amount, which the member's limits know.
-    Amount(Business, Money),
-    /// The role alone.
-    Duty(Duty),
-}
-
-/// An amount of a row, of at least one minor unit: a block upon an empty account has a weight, too.
-fn amount(row: &Row) -> Result<Money, Failure> {
-    Ok(Money::new(row.try_get::<_, i64>("minor")?.max(1), currency_of(row)?))
-}
-
-/// Weighs the amount of a row.
-async fn weigh_row(
-    tx: &Transaction,
-    business: Business,
-    sql: &'static str,
-    id: &(dyn ToSql + Sync),
-    missing: Failure,
-) -> Result<Weight, Failure> {
-    let row = tx.query_opt(sql, &[id]).await?.ok_or(missing)?;
-    Ok(Weight::Amount(business, amount(&row)?))
-}
-
 impl Task {
-    /// The task of an officer that an order is; none for what officers have nothing to do with.
-    pub(crate) fn of(order: &Order, value_day: Option<Date>) -> Option<Self> {
+    /// The task that corresponds to a ledger order.
+    pub(crate) fn of(order: &Order, value_day: Option<Date>) -> Self {
         let (amount, text) = (order.amount, order.text.clone());
-        match order.what {
-            What::Deposit { to } => Some(Self::Deposit { to, amount, text, value_day }),
-            What::Withdrawal { from } => Some(Self::Withdrawal { from, amount, text, value_day }),
-            What::Transfer { from, to, .. } => Some(Self::Transfer { from, to, amount, text, value_day }),
-            What::Payment { .. } => None,
+        match order.what.clone() {
+            What::Deposit { to } => Self::Deposit { to, amount, text, value_day },
+            What::Withdrawal { from } => Self::Withdrawal { from, amount, text, value_day },
+            What::Transfer { from, to, .. } => Self::Transfer { from, to, amount, text, value_day },
+            What::Payment { from, to } => Self::Payment { from, to, amount, text },
         }
     }
 
@@ -164,6 +148,13 @@ impl Task {
             | Self::CreditLine(OpenCredit { origin: account, .. })
             | Self::Transfer { from: account, .. }
             | Self::Exchange { from: account, .. }
+            | Self::Payment { from: account, .. }
+            | Self::TimeDeposit { from: account, .. }
+            | Self::TimeDepositWithdrawal { account, .. }
+            | Self::Notice { account, .. }
+            | Self::Draw { account, .. }
+            | Self::Repayment { loan: account, .. }
+            | Self::EarlyRepayment { loan: account, .. }
             | Self::Reversal { account, .. }
             | Self::Block { account, .. }
             | Self::Lift { account, .. }
@@ -171,7 +162,8 @@ impl Task {
             | Self::WriteOff { loan: account }
             | Self::Suspense { account, .. }
             | Self::SuspenseRelease { account, .. } => ("account", account.to_string()),
-            Self::Document { customer, .. }
+            Self::Customer { customer, .. }
+            | Self::Document { customer, .. }
             | Self::Relation { customer, .. }
             | Self::RelationEnd { customer, .. }
             | Self::CustomerStep { customer, .. } => ("customer", customer.clone()),
@@ -194,6 +186,14 @@ impl Task {
             Self::Deposit { .. } => "deposit",
             Self::Withdrawal { .. } => "withdrawal",
             Self::Transfer { .. } => "transfer",
+            Self::Payment { .. } => "payment",
+            Self::TimeDeposit { .. } => "time_deposit",
+            Self::TimeDepositWithdrawal { .. } => "time_deposit_withdrawal",
+            Self::Notice { .. } => "notice",
+            Self::Draw { .. } => "draw",
+            Self::Repayment { .. } => "repayment",
+            Self::EarlyRepayment { .. } => "early_repayment",
+            Self::Customer { .. } => "customer",
             Self::Reversal { .. } => "reversal",
             Self::Block { .. } => "block",
             Self::Lift { .. } => "lift",
@@ -223,7 +223,8 @@ impl Task {
         }
     }
 
-    /// True if the journal tells of it whoever does it: it changes the state of an account or a customer, or books by hand.
+    /// True if the journal tells of it whoever does it: it changes the state of an account or a customer, grants
+    /// access, or books by hand.
     pub(crate) fn is_always_kept(&self) -> bool {
         matches!(
             self,
@@ -232,6 +233,9 @@ impl Task {
                 | Self::AccountStep { .. }
                 | Self::WriteOff { .. }
                 | Self::Document { .. }
+                | Self::Relation { .. }
+                | Self::RelationEnd { .. }
+                | Self::Officer(_)
                 | Self::CustomerStep { .. }
                 | Self::Voucher { .. }
                 | Self::VoucherReversal { .. }
@@ -253,85 +257,6 @@ impl Task {
         })
     }
 
-    /// Whose officers do it; none if it is up to any, or if there is no such account, which is found out later.
-    pub(super) async fn member(&self, tx: &Transaction) -> Result<Option<MemberId>, Failure> {
-        let malformed = |_| Failure::internal("a member's name is malformed");
-        let (kind, object) = self.object();
-        let row;
-        let member: &str = match self {
-            Self::Opening(opening) => &opening.member,
-            Self::Voucher { member, .. } | Self::VoucherReversal { member, .. } => member,
-            Self::Officer(OfficerChange { member, .. }) | Self::Limits { member, .. } => {
-                staff::head_of(tx, member).await?
-            }
-            _ if kind == "customer" => return Ok(None),
-            _ if kind == "account" => {
-                row = tx.query_opt(MEMBER, &[&object]).await?;
-                let Some(row) = &row else { return Ok(None) };
-                row.try_get("member")?
-            }
-            // What holds for all members: the catalog, who they are, and the business day.
-            _ => CENTRE,
-        };
-        MemberId::new(member).map(Some).map_err(malformed)
-    }
-
-    /// By what it is judged.
-    pub(super) async fn weigh(&self, tx: &Transaction) -> Result<Weight, Failure> {
-        let no_posting = || Failure::refused(Code::PostingNotFound, "there is no such posting");
-        match self {
-            Self::Deposit { amount, .. } | Self::Suspense { amount, .. } => {
-                Ok(Weight::Amount(Business::CashDeposit, *amount))
-            }
-            Self::Withdrawal { amount, .. } => Ok(Weight::Amount(Business::CashWithdrawal, *amount)),
-            Self::Loan(Lend { amount, .. }) | Self::CreditLine(OpenCredit { limit: amount, .. }) => {
-                Ok(Weight::Amount(Business::Credit, *amount))
-            }
-            Self::Opening(opening) => Ok(match opening.overdraft() {
-                Some(amount) => Weight::Amount(Business::Credit, amount),
-                None => Weight::Duty(Duty::Accounts),
-            }),
-            Self::Transfer { amount, .. } | Self::Exchange { amount, .. } => {
-                Ok(Weight::Amount(Business::Transfer, *amount))
-            }
-            Self::Voucher { member, voucher } => {
-                Ok(Weight::Amount(Business::Voucher, voucher.total(member)?))
-            }
-            Self::Reversal { posting, .. } | Self::VoucherReversal { posting, .. } => {
-                weigh_row(tx, Business::Reversal, POSTED, posting, no_posting()).await
-            }
-            Self::Block { amount: Some(amount), .. } => Ok(Weight::Amount(Business::Block, *amount)),
-            Self::Block { account, .. } => {
-                weigh_row(tx, Business::Block, BALANCE, &account.to_string(), not_found(*account)).await
-            }
-            Self::Lift { account, block, .. } => {
-                let row = tx.query_opt(HELD_FAST, &[&account.to_string(), block]).await?;
-                let missing = || Failure::refused(Code::NotFound, format!("there is no block {block}"));
-                Ok(Weight::Amount(Business::Block, amount(&row.ok_or_else(missing)?)?))
-            }
-            Self::AccountStep { account, step: Step::Close, to: Some(_), .. } => {
-                weigh_row(tx, Business::Transfer, BALANCE, &account.to_string(), not_found(*account)).await
-            }
-            Self::AccountStep { .. } => Ok(Weight::Duty(Duty::Accounts)),
-            Self::Document { .. }
-            | Self::Relation { .. }
-            | Self::RelationEnd { .. }
-            | Self::CustomerStep { .. } => Ok(Weight::Duty(Duty::Customers)),
-            Self::WriteOff { .. } => Ok(Weight::Duty(Duty::WriteOffs)),
-            Self::SuspenseRelease { item, to, .. } => {
-                let business = if to.is_some() { Business::Transfer } else { Business::CashWithdrawal };
-                weigh_row(tx, business, KEPT, item, no_posting()).await
-            }
-            Self::ProductVersion { .. }
-            | Self::ProductLaunch { .. }
-            | Self::Rate { .. }
-            | Self::Table { .. }
-            | Self::ExchangeRate { .. } => Ok(Weight::Duty(Duty::Catalog)),
-            Self::Member { .. } | Self::Officer(_) | Self::Limits { .. } => Ok(Weight::Duty(Duty::Staff)),
-            Self::CutOff { .. } => Ok(Weight::Duty(Duty::BusinessDay)),
-        }
-    }
-
     /// Does it, under a key that is fresh.
     pub(super) async fn carry_out(
         &self,
@@ -351,6 +276,21 @@ impl Task {
             Self::Transfer { from, to, amount, text, value_day } => {
                 let what = What::Transfer { from: *from, to: *to, within: context.unit().owns(to.slot()) };
                 pay(tx, Order::new(key, what, *amount, text), *value_day).await
+            }
+            Self::Payment { from, to, amount, text } => {
+                pay(tx, Order::new(key, What::Payment { from: *from, to: to.clone() }, *amount, text), None)
+                    .await
+            }
+            &Self::TimeDeposit { from, ref product, amount, months, renews } => {
+                Open { from, product, amount, months, renews }.run(tx).await
+            }
+            &Self::TimeDepositWithdrawal { account, amount } => Withdraw { account, amount }.run(tx).await,
+            &Self::Notice { account, notice } => Notify { account, notice }.run(tx).await,
+            &Self::Draw { account, amount } => Draw { account, amount }.run(tx).await,
+            &Self::Repayment { loan, amount } => Pay { loan, amount }.run(tx).await,
+            &Self::EarlyRepayment { loan, principal } => Early { loan, principal }.run(tx).await,
+            Self::Customer { customer, name, member } => {
+                customers::Put { customer, name, member: member.as_deref() }.run(tx).await
             }
             Self::Reversal { account, posting, text } => {
                 Reverse { account: *account, posting: *posting, text, key }.run(tx).await
@@ -411,7 +351,7 @@ impl Task {
 }
 
 async fn pay(tx: &Transaction, order: Order, value_day: Option<Date>) -> Result<Outcome, Failure> {
-    Alone { order: &order.judged(), value_day }.run(tx).await
+    Alone { order: &order, value_day }.run(tx).await
 }
 
 #[cfg(test)]

@@ -5,15 +5,16 @@ use std::fmt;
 use axum::extract::Path;
 use dujiang_bank_parties::party::{HeldDocument, PartyKind};
 use dujiang_bank_parties::state::{PartyState, PartyStep};
-use dujiang_sdk::{Code, Failure, Problem, Rejection, Reply, Transaction, UnitContext, Write};
+use dujiang_sdk::{Code, Failure, Problem, Rejection, Reply, Transaction, Write};
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::identity::{DocumentBody, PersonBody};
 use super::{Held, Known, word};
+use crate::access::Access;
 use crate::input;
-use crate::officers::{self, OfficerOrder, Task, Token};
+use crate::officers::{OfficerOrder, Task};
 
 const DAY: &str = "SELECT day FROM business_day";
 
@@ -75,6 +76,9 @@ pub(crate) struct RelationRequest {
     pub(super) share_bp: u16,
     /// The person, whether a customer or not.
     pub(super) holder: PersonBody,
+    /// The holder's customer number, whose tokens then carry the mandate. Needed if the holder is a customer of another unit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) holder_customer: Option<String>,
     /// The first day.
     #[schema(value_type = String, format = Date)]
     pub(super) from: Date,
@@ -224,14 +228,13 @@ impl RelationView {
     ),
 )]
 pub(crate) async fn show_document(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(customer): Path<String>,
     write: Write<DocumentRequest>,
 ) -> Result<Reply, Rejection> {
-    input::own_customer(&context, &customer)?;
+    input::own_customer(&access, &customer)?;
     let task = Task::Document { customer, shown: Box::new(write.body) };
-    Ok(officers::order(&context, token, &write.key, task).await?)
+    Ok(access.order(&write.key, task).await?)
 }
 
 /// Has somebody be something to a customer: represent it, own it, act for it.
@@ -249,14 +252,13 @@ pub(crate) async fn show_document(
     ),
 )]
 pub(crate) async fn relate(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(customer): Path<String>,
     write: Write<RelationRequest>,
 ) -> Result<Reply, Rejection> {
-    input::own_customer(&context, &customer)?;
+    input::own_customer(&access, &customer)?;
     let task = Task::Relation { customer, relation: Box::new(write.body) };
-    Ok(officers::order(&context, token, &write.key, task).await?)
+    Ok(access.order(&write.key, task).await?)
 }
 
 /// Ends a relation.
@@ -275,17 +277,16 @@ pub(crate) async fn relate(
     ),
 )]
 pub(crate) async fn end_relation(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path((customer, relation)): Path<(String, String)>,
     write: Write<RelationEndRequest>,
 ) -> Result<Reply, Rejection> {
-    input::own_customer(&context, &customer)?;
+    input::own_customer(&access, &customer)?;
     let number = relation.parse::<i32>().ok().filter(|number| *number > 0 && number.to_string() == relation);
     let relation =
         number.ok_or_else(|| Rejection::new(Code::NotFound, "a relation's number is 1 or above"))?;
     let task = Task::RelationEnd { customer, relation, until: write.body.until };
-    Ok(officers::order(&context, token, &write.key, task).await?)
+    Ok(access.order(&write.key, task).await?)
 }
 
 /// Takes a step of a customer's state: `verify` once documents and relations are complete.
@@ -303,12 +304,11 @@ pub(crate) async fn end_relation(
     ),
 )]
 pub(crate) async fn take_customer_step(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(customer): Path<String>,
     write: Write<CustomerStepRequest>,
 ) -> Result<Reply, Rejection> {
-    input::own_customer(&context, &customer)?;
+    input::own_customer(&access, &customer)?;
     let task = Task::CustomerStep { customer, step: write.body.step };
-    Ok(officers::order(&context, token, &write.key, task).await?)
+    Ok(access.order(&write.key, task).await?)
 }

@@ -255,12 +255,16 @@ impl Work for Relate<'_> {
     async fn run(&self, tx: &Transaction) -> Result<Outcome, Failure> {
         let (known, today) = Known::lock(tx, self.customer).await?;
         let (party, _) = known.identified()?;
-        let RelationRequest { kind, share_bp, holder, from, until } = self.request;
+        let RelationRequest { kind, share_bp, holder, holder_customer, from, until } = self.request;
         living_day(*from).map_err(Failure::Refused)?;
         let (mut person, identity) = holder.check(today).map_err(Failure::Refused)?;
-        if let Some(row) = tx.query_opt(OWNER, &[&identity]).await? {
-            // A customer of the unit has a number already.
-            let id = PartyId::new(row.try_get::<_, &str>("customer")?).map_err(malformed)?;
+        let local = tx.query_opt(OWNER, &[&identity]).await?;
+        let local: Option<String> = local.map(|row| row.try_get("customer")).transpose()?;
+        if let Some(number) = holder_customer.as_deref().or(local.as_deref()) {
+            if local.as_deref().is_some_and(|local| local != number) {
+                return Err(refuse("the holder's document belongs to another customer than holder_customer"));
+            }
+            let id = PartyId::new(number).map_err(|error| Failure::Refused(invalid(error)))?;
             let document = person.documents()[0].clone();
             person =
                 Party::new(id, person.name().clone(), person.kind().clone(), document).map_err(malformed)?;

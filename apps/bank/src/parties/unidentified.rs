@@ -8,12 +8,13 @@ use axum::extract::Path;
 use dujiang_bank_parties::party::last_day_of_grace;
 use dujiang_bank_parties::state::PartyStep;
 use dujiang_routing::AccountNumber;
-use dujiang_sdk::{Failure, Problem, Rejection, Transaction, UnitContext, Work};
+use dujiang_sdk::{Failure, Problem, Rejection, Transaction, Work};
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::TakeStep;
+use crate::access::Access;
 use crate::accounts::number_of;
 use crate::input;
 use crate::journal;
@@ -40,7 +41,7 @@ const SUSPENDED: &str = "UPDATE unidentified SET suspended = true WHERE customer
 const IDENTIFIED: &str = "DELETE FROM unidentified WHERE customer = $1 RETURNING suspended";
 const LIST: &str = "
     SELECT customer, since FROM unidentified JOIN customers USING (customer)
-    WHERE state = 'active' ORDER BY since, customer LIMIT $1";
+    WHERE state = 'active' AND ($2::text IS NULL OR home_member(customers) = $2) ORDER BY since, customer LIMIT $1";
 
 /// Lists the customers whose documents have run out at the end of a day.
 pub(crate) async fn run_out(tx: &Transaction, day: Date) -> Result<(), Failure> {
@@ -74,7 +75,7 @@ pub(crate) async fn lock(
 pub(crate) async fn suspend(tx: &Transaction, customer: &str) -> Result<(), Failure> {
     let step = PartyStep::Suspend;
     let task = Task::CustomerStep { customer: customer.to_owned(), step };
-    journal::keep(tx, &task, None, TakeStep { customer, step }.run(tx)).await?;
+    journal::keep(tx, &task, journal::By::Program, TakeStep { customer, step }.run(tx)).await?;
     tx.query(SUSPENDED, &[&customer]).await.map(drop)
 }
 
@@ -104,13 +105,14 @@ pub(crate) struct Unidentified {
     until: Date,
 }
 
-struct List;
+/// Lists the customers of one member, or of all.
+struct List<'a>(Option<&'a str>);
 
-impl Work for List {
+impl Work for List<'_> {
     type Output = Vec<Unidentified>;
     async fn run(&self, tx: &Transaction) -> Result<Vec<Unidentified>, Failure> {
         let mut listed = Vec::new();
-        for row in tx.query(LIST, &[&SHOWN_MAX]).await? {
+        for row in tx.query(LIST, &[&SHOWN_MAX, &self.0]).await? {
             let since = row.try_get("since")?;
             listed.push(Unidentified {
                 customer: row.try_get("customer")?,
@@ -126,6 +128,7 @@ impl Work for List {
 /// 500 at most.
 #[utoipa::path(
     get, path = "/v1/accounts/{account}/unidentified-customers", tag = "customers",
+    operation_id = "list_unidentified_customers",
     params(("account" = String, Path, description = "Any account number of the unit")),
     responses(
         (status = 200, description = "Who has to bring another document", body = Vec<Unidentified>),
@@ -134,9 +137,9 @@ impl Work for List {
     ),
 )]
 pub(crate) async fn list(
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
 ) -> Result<Json<Vec<Unidentified>>, Rejection> {
-    input::own_account(&context, &account)?;
-    Ok(Json(context.read(&List).await?))
+    input::own_account(&access, &account)?;
+    Ok(Json(access.read(&List(access.member_filter())).await?))
 }

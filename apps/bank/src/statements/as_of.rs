@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::Path;
 use dujiang_routing::AccountNumber;
-use dujiang_sdk::{Code, Failure, Parameters, Problem, Rejection, Transaction, UnitContext, Work};
+use dujiang_sdk::{Code, Failure, Parameters, Problem, Rejection, Transaction, Work};
 use dujiang_types::Money;
 use jiff::Timestamp;
 use jiff::civil::Date;
@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::{IntoParams, ToSchema};
 
 use super::{before, currency};
+use crate::access::Access;
 use crate::input;
 
 /// Days after the moment that are looked at: what was booked by then is booked on the day that was closed next, or on the
@@ -126,11 +127,11 @@ fn after(day: Date) -> Result<Date, Failure> {
     ),
 )]
 pub(crate) async fn get_balance(
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
     Parameters(as_of): Parameters<AsOf>,
 ) -> Result<Json<BalanceAsOf>, Rejection> {
-    let account = input::own_account(&context, &account)?;
+    let account = input::own_account(&access, &account)?;
     let when = as_of.when()?;
-    Ok(Json(context.read(&Get { account, as_of, when }).await?))
+    Ok(Json(access.read(&Get { account, as_of, when }).await?))
 }

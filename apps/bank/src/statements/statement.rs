@@ -3,7 +3,7 @@
 use axum::Json;
 use axum::extract::Path;
 use dujiang_routing::AccountNumber;
-use dujiang_sdk::{Code, Failure, Parameters, Problem, Rejection, Transaction, UnitContext, Work};
+use dujiang_sdk::{Code, Failure, Parameters, Problem, Rejection, Transaction, Work};
 use dujiang_types::{Currency, Money};
 use jiff::Timestamp;
 use jiff::civil::Date;
@@ -13,6 +13,7 @@ use utoipa::{IntoParams, ToSchema};
 use uuid::Uuid;
 
 use super::{before, currency};
+use crate::access::Access;
 use crate::input;
 use crate::ledger::PostingKind;
 
@@ -172,7 +173,7 @@ impl Work for Draw {
     ),
 )]
 pub(crate) async fn get_statement(
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
     Parameters(period): Parameters<Period>,
 ) -> Result<Json<Statement>, Rejection> {
@@ -184,6 +185,6 @@ pub(crate) async fn get_statement(
     if from > to {
         return Err(Rejection::new(Code::RequestInvalid, "the period ends before it begins"));
     }
-    let account = input::own_account(&context, &account)?;
-    Ok(Json(context.read(&Draw { account, from, to, after: after.unwrap_or(0), limit }).await?))
+    let account = input::own_account(&access, &account)?;
+    Ok(Json(access.read(&Draw { account, from, to, after: after.unwrap_or(0), limit }).await?))
 }

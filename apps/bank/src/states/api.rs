@@ -4,7 +4,7 @@ use axum::Json;
 use axum::extract::Path;
 use dujiang_bank_parties::state::{BlockReason, BlockScope, Life, Step};
 use dujiang_routing::AccountNumber;
-use dujiang_sdk::{Code, Failure, Problem, Rejection, Reply, Transaction, UnitContext, Work, Write};
+use dujiang_sdk::{Code, Failure, Problem, Rejection, Reply, Transaction, Work, Write};
 use dujiang_types::Money;
 use jiff::Timestamp;
 use jiff::civil::Date;
@@ -13,10 +13,11 @@ use tokio_postgres::Row;
 use utoipa::ToSchema;
 use uuid::Uuid;
 
+use crate::access::Access;
 use crate::accounts::not_found;
 use crate::input::{self, Amount, of_word};
 use crate::ledger::block;
-use crate::officers::{self, OfficerOrder, Task, Token};
+use crate::officers::{OfficerOrder, Task};
 
 /// Blocks that are shown, the latest.
 const SHOWN_MAX: i64 = 100;
@@ -206,11 +207,11 @@ impl Work for Get {
     ),
 )]
 pub(crate) async fn get_state(
-    context: UnitContext,
+    access: Access,
     Path(account): Path<String>,
 ) -> Result<Json<Standing>, Rejection> {
-    let account = input::own_account(&context, &account)?;
-    Ok(Json(context.read(&Get(account)).await?))
+    let account = input::own_account(&access, &account)?;
+    Ok(Json(access.read(&Get(account)).await?))
 }
 
 /// Takes a step of an account's life. Closing settles its interest and pays the balance to another account.
@@ -228,22 +229,21 @@ pub(crate) async fn get_state(
     ),
 )]
 pub(crate) async fn take_step(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(account): Path<String>,
     write: Write<StepRequest>,
 ) -> Result<Reply, Rejection> {
-    let account = input::own_account(&context, &account)?;
-    let (step, to) = write.body.check(&context, account)?;
+    let account = input::own_account(&access, &account)?;
+    let (step, to) = write.body.check(&access, account)?;
     let task = Task::AccountStep { account, step, to, text: write.body.text };
-    Ok(officers::order(&context, token, &write.key, task).await?)
+    Ok(access.order(&write.key, task).await?)
 }
 
 impl StepRequest {
     /// The step, and where the balance goes.
     fn check(
         &self,
-        context: &UnitContext,
+        access: &Access,
         account: AccountNumber,
     ) -> Result<(Step, Option<AccountNumber>), Failure> {
         input::text(&self.text).map_err(Failure::Refused)?;
@@ -254,7 +254,7 @@ impl StepRequest {
                 invalid("only who closes an account says where its balance goes")
             }
             Some(to) if to == account => invalid("the balance goes to another account"),
-            Some(to) if !context.unit().owns(to.slot()) => {
+            Some(to) if !access.unit().owns(to.slot()) => {
                 let detail =
                     "the balance goes to an account of the same unit: transfer it first, and close then";
                 Err(Failure::refused(Code::AccountElsewhere, detail))
@@ -279,17 +279,16 @@ impl StepRequest {
     ),
 )]
 pub(crate) async fn lay_block(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path(account): Path<String>,
     write: Write<BlockRequest>,
 ) -> Result<Reply, Rejection> {
-    let account = input::own_account(&context, &account)?;
+    let account = input::own_account(&access, &account)?;
     let BlockRequest { scope, reason, note, amount, until } = write.body;
     let amount = amount.as_ref().map(Amount::check).transpose()?;
     input::text(&note)?;
     let task = Task::Block { account, scope, reason, note, amount, until };
-    Ok(officers::order(&context, token, &write.key, task).await?)
+    Ok(access.order(&write.key, task).await?)
 }
 
 /// Lifts a block. Only who wanted it may: the bank does not lift what a court has ordered.
@@ -308,14 +307,13 @@ pub(crate) async fn lay_block(
     ),
 )]
 pub(crate) async fn lift_block(
-    context: UnitContext,
-    token: Token,
+    access: Access,
     Path((account, block)): Path<(String, String)>,
     write: Write<LiftRequest>,
 ) -> Result<Reply, Rejection> {
-    let account = input::own_account(&context, &account)?;
+    let account = input::own_account(&access, &account)?;
     let number = block.parse::<i32>().ok().filter(|number| *number > 0 && number.to_string() == block);
     let number = number.ok_or_else(|| Rejection::new(Code::NotFound, "a block's number is 1 or above"))?;
     let task = Task::Lift { account, block: number, reason: write.body.reason };
-    Ok(officers::order(&context, token, &write.key, task).await?)
+    Ok(access.order(&write.key, task).await?)
 }

@@ -120,7 +120,7 @@ async fn bookings_belong_to_the_open_day_and_no_day_stops_the_bank() {
     let admin = world.units[0].postgres.admin().await;
     let booked = async |key: &str| -> i32 {
         assert_eq!(world.transfer(key, &a, &b, 1).await.status, 201);
-        let sql = "SELECT booking_day - day FROM postings, business_day WHERE idempotency_key = $1";
+        let sql = "SELECT booking_day - day FROM postings, business_day WHERE split_part(idempotency_key, ' ', 2) = $1";
         admin.query_one(sql, &[&key]).await.unwrap().get(0)
     };
     assert_eq!(booked("today").await, 0);

@@ -32,7 +32,7 @@ async fn a_local_commit_is_never_acknowledged(how: &str) {
 
     // It is visible here and on no other replica.
     let admin = world.units[0].postgres.admin().await;
-    let recorded = "SELECT FROM postings WHERE idempotency_key = $1";
+    let recorded = "SELECT FROM postings WHERE split_part(idempotency_key, ' ', 2) = $1";
     assert_eq!(admin.query(recorded, &[&key]).await.unwrap().len(), 1);
 
     // The repetition waits for the standby, as the first one did.
@@ -123,7 +123,7 @@ async fn what_was_acknowledged_survives_the_primary() {
     world.units[0].postgres.fail_over(2).await;
     let admin = world.units[0].postgres.standby_admin().await;
     for key in acknowledged {
-        let sql = "SELECT FROM postings WHERE idempotency_key = $1";
+        let sql = "SELECT FROM postings WHERE split_part(idempotency_key, ' ', 2) = $1";
         assert_eq!(admin.query(sql, &[&key]).await.unwrap().len(), 1);
     }
 }

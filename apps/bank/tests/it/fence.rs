@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 
-use crate::support::{World, amount, books, fresh_key, until};
+use crate::support::{World, amount, books, fresh_key, tokens, until};
 
 #[tokio::test]
 async fn another_epoch_is_refused_and_nothing_is_done() {
@@ -39,7 +39,11 @@ async fn another_unit_or_slot_is_refused() {
     let http = dujiang_sdk::testing::gateway_client();
     let get = |unit: &'static str, account: String| {
         let url = format!("https://{}/v1/accounts/{account}", site.bank.address());
-        let request = http.get(url).header("dujiang-unit", unit).header("dujiang-epoch", 1);
+        let request = http
+            .get(url)
+            .bearer_auth(&*tokens::DEFAULT)
+            .header("dujiang-unit", unit)
+            .header("dujiang-epoch", 1);
         async { request.send().await.unwrap().json::<serde_json::Value>().await.unwrap() }
     };
     assert_eq!(get("unit-1", a.clone()).await["account"], a);

@@ -14,7 +14,7 @@ use crate::support::{World, amount, books, fresh_key, until};
 /// This bank, in files of its customers.
 const BANK: &str = "402651000017";
 
-fn transfer(number: usize, to: &str, minor: i64) -> Transfer {
+pub(crate) fn transfer(number: usize, to: &str, minor: i64) -> Transfer {
     Transfer {
         instruction_id: None,
         end_to_end_id: format!("salary-{number}"),
@@ -33,7 +33,7 @@ fn transfer(number: usize, to: &str, minor: i64) -> Transfer {
     }
 }
 
-fn instruction(id: &str, from: &str, day: Date, transfers: Vec<Transfer>) -> Instruction {
+pub(crate) fn instruction(id: &str, from: &str, day: Date, transfers: Vec<Transfer>) -> Instruction {
     Instruction {
         id: id.into(),
         batch_booking: None,
@@ -49,7 +49,7 @@ fn instruction(id: &str, from: &str, day: Date, transfers: Vec<Transfer>) -> Ins
     }
 }
 
-fn file(number: &str, instructions: Vec<Instruction>) -> String {
+pub(crate) fn file(number: &str, instructions: Vec<Instruction>) -> String {
     let message = Initiation {
         message_id: number.into(),
         created: Moment::china(instructions[0].execution.day().at(9, 30, 0, 0)),
@@ -68,7 +68,7 @@ async fn sent(world: &World, account: &str, file: &str) -> Report {
 }
 
 /// Status of each transfer, and why it is so.
-fn told(transfers: &[TransferStatus]) -> Vec<(Status, &str)> {
+pub(crate) fn told(transfers: &[TransferStatus]) -> Vec<(Status, &str)> {
     let reason = |transfer: &TransferStatus| match transfer.outcome.reasons.first() {
         Some(status::Reason { code: Some(dujiang_bank_messages::common::Coded::Code(code)), .. }) => {
             code.clone().leak()
@@ -78,7 +78,7 @@ fn told(transfers: &[TransferStatus]) -> Vec<(Status, &str)> {
     transfers.iter().map(|transfer| (transfer.outcome.status, reason(transfer) as &str)).collect()
 }
 
-async fn open_day(world: &World) -> Date {
+pub(crate) async fn open_day(world: &World) -> Date {
     let admin = world.units[0].postgres.admin().await;
     admin.query_one("SELECT day FROM business_day", &[]).await.unwrap().get(0)
 }

@@ -1,14 +1,22 @@
 //! Officers: what is above a limit waits for a second person and is done once, and a journal tells of all of it.
 
-use dujiang_bank_controls::journal::Digest;
 use dujiang_routing::slot_of;
 use jiff::civil::Date;
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
 
 use crate::end_of_day::lending::{lent, revolving};
 use crate::end_of_day::sell;
-use crate::support::{Answer, World, amount, books, fresh_key, until};
+use crate::support::{Answer, World, amount, books, fresh_key, tokens, until};
+
+/// The token of one of the tests' officers.
+pub(crate) fn token_of(officer: &str) -> String {
+    let member = match officer {
+        "gu" | "shen" => "0000",
+        "he" | "ma" | "lu" => "0002",
+        _ => "0001",
+    };
+    tokens::token("officer", member, officer)
+}
 
 /// Sends as an officer.
 pub(crate) async fn send(
@@ -19,22 +27,15 @@ pub(crate) async fn send(
     path: &str,
     body: Value,
 ) -> Answer {
-    let token = format!("Bearer token of {officer}");
-    let headers = [("idempotency-key", key), ("authorization", token.as_str())];
-    until("an outcome", || async {
-        let answer = world.gateway.call_with(method, path, &headers, Some(body.to_string())).await;
-        answer.is_outcome().then_some(answer)
-    })
-    .await
+    world.send(&token_of(officer), method, path, key, body).await
 }
 
 pub(crate) async fn post(world: &World, officer: &str, path: &str, body: Value) -> Answer {
     send(world, "POST", officer, &fresh_key(), path, body).await
 }
 
-fn officer(name: &str, role: &str) -> Value {
-    let digest = Digest::from_bytes(Sha256::digest(format!("token of {name}")).into()).to_string();
-    json!({"name": name, "role": role, "branch": "0001", "token_sha256": digest})
+pub(crate) fn officer(name: &str, role: &str) -> Value {
+    json!({"name": name, "role": role, "branch": "0001"})
 }
 
 async fn enter(world: &World, by: &str, name: &str, role: &str) -> Answer {
@@ -47,7 +48,7 @@ async fn enter_at(world: &World, member: &str, by: &str, name: &str, role: &str)
 }
 
 /// Approves an order, once the unit knows who does.
-async fn approved(world: &World, by: &str, order: &Answer) -> Answer {
+pub(crate) async fn approved(world: &World, by: &str, order: &Answer) -> Answer {
     let path = format!("{}/approval", order.text("at"));
     until("it is approved", || async {
         let answer = post(world, by, &path, json!({})).await;
@@ -56,26 +57,53 @@ async fn approved(world: &World, by: &str, order: &Answer) -> Answer {
     .await
 }
 
+/// Changes staff data with a maker and a checker, once the unit knows both, and returns the result.
+async fn put_by_two(world: &World, [maker, checker]: [&str; 2], path: &str, body: Value) -> Value {
+    let waits = until("the unit knows the maker", || async {
+        Some(send(world, "PUT", maker, &fresh_key(), path, body.clone()).await)
+            .filter(|sent| sent.status != 403)
+    })
+    .await;
+    assert_eq!(waits.status, 202, "{waits:?}");
+    let done = approved(world, checker, &waits).await;
+    assert_eq!(done.status, 201, "{done:?}");
+    done.body["answer"].clone()
+}
+
+async fn register(world: &World, by: [&str; 2], member: &str, name: &str, role: &str) {
+    put_by_two(world, by, &format!("/v1/members/{member}/officers/{name}"), officer(name, role)).await;
+}
+
+/// Staffs member 0002, after [`staff`]: He and Ma are of head office, Lu is a teller. Limits are those of member 0001.
+pub(crate) async fn staff_second_member(world: &World) {
+    for name in ["he", "ma"] {
+        register(world, ["gu", "shen"], "0002", name, "head_office").await;
+    }
+    register(world, ["he", "ma"], "0002", "lu", "teller").await;
+    let limits = world.get("/v1/members/0001/limits").await.body;
+    put_by_two(world, ["he", "ma"], "/v1/members/0002/limits", limits).await;
+}
+
 /// Gu and Shen are of the centre's head office. At member 0001 Li and Wu are tellers, Wang is above them, Sun and Zhou are of
 /// head office. Tellers pay 100 yuan alone, and 300 a day.
 pub(crate) async fn staff(world: &World) {
     for (member, role) in [("0001", "head_office"), ("x9", "head_office"), ("0000", "teller")] {
         let path = format!("/v1/members/{member}/officers/gu");
         let first = world.put(&path, &fresh_key(), officer("gu", role)).await;
-        assert_eq!(first.brief(), (409, "operation.refused"), "the first one is of the centre's head office");
+        assert_eq!(
+            first.brief(),
+            (403, "identity.forbidden"),
+            "the first one is of the centre's head office"
+        );
     }
-    let path = "/v1/members/0000/officers/gu";
-    let first = world.put(path, &fresh_key(), officer("gu", "head_office")).await;
-    assert_eq!(first.status, 201, "{first:?}");
-    // Another unit may be the member's, which is told by messages.
-    let sun = until("the centre's officer is known", || async {
-        let entered = enter(world, "gu", "sun", "head_office").await;
-        (entered.status != 403).then_some(entered)
-    })
-    .await;
-    assert_eq!(sun.status, 201, "{sun:?}");
-    let shen = enter_at(world, "0000", "gu", "shen", "head_office").await;
-    assert_eq!(shen.status, 201, "{shen:?}");
+    for name in ["gu", "shen"] {
+        let path = format!("/v1/members/0000/officers/{name}");
+        let entered = world.put(&path, &fresh_key(), officer(name, "head_office")).await;
+        assert_eq!(entered.status, 201, "{entered:?}");
+    }
+    for name in ["sun", "zhou"] {
+        register(world, ["gu", "shen"], "0001", name, "head_office").await;
+    }
     let rule = |business: &str| {
         json!({"business": business, "channel": "counter", "currency": "CNY", "alone_per_day_minor": 30_000, "tiers": [
             {"up_to_minor": 10_000, "maker": "teller", "alone": "teller", "checker": "senior_teller"},
@@ -85,13 +113,9 @@ pub(crate) async fn staff(world: &World) {
         ["transfer", "cash_deposit", "cash_withdrawal", "block", "reversal", "credit", "voucher"];
     let rules: Vec<_> = businesses.map(rule).into();
     let limits = json!({"rules": rules});
-    let set = send(world, "PUT", "sun", &fresh_key(), "/v1/members/0001/limits", limits.clone()).await;
-    assert_eq!((set.status, &set.body), (200, &limits), "{set:?}");
-    for (name, role) in
-        [("li", "teller"), ("wu", "teller"), ("wang", "senior_teller"), ("zhou", "head_office")]
-    {
-        let entered = enter(world, "sun", name, role).await;
-        assert_eq!(entered.status, 201, "{entered:?}");
+    assert_eq!(put_by_two(world, ["sun", "zhou"], "/v1/members/0001/limits", limits.clone()).await, limits);
+    for (name, role) in [("li", "teller"), ("wu", "teller"), ("wang", "senior_teller")] {
+        register(world, ["sun", "zhou"], "0001", name, role).await;
     }
 }
 
@@ -109,8 +133,8 @@ async fn an_order_above_the_limit_waits_for_another_officer_and_is_done_once() {
     let done = send(&world, "POST", "li", &key, &path, pay(10_000)).await;
     assert_eq!((done.status, done.text("kind")), (201, "transfer".into()), "{done:?}");
     assert!(send(&world, "POST", "li", &key, &path, pay(10_000)).await.replayed);
-    let other = send(&world, "POST", "wu", &key, &path, pay(10_000)).await;
-    assert_eq!(other.brief(), (422, "idempotency.key_reused"), "another's order");
+    let other = send(&world, "POST", "li", &key, &path, pay(9_999)).await;
+    assert_eq!(other.brief(), (422, "idempotency.key_reused"), "another order");
     let waits = post(&world, "li", &path, pay(10_001)).await;
     assert_eq!((waits.status, waits.text("state")), (202, "pending".into()), "{waits:?}");
     assert_eq!(world.balance(&b).await, 110_000, "nothing has moved");
@@ -168,12 +192,11 @@ async fn an_order_above_the_limit_waits_for_another_officer_and_is_done_once() {
 }
 
 #[tokio::test]
-async fn once_a_member_has_officers_its_staffs_work_needs_one_in_every_unit() {
+async fn officers_and_limits_apply_in_every_unit() {
     let mut world = World::new(2).await;
     let accounts = [world.account(0, 1_000, 0).await, world.account(1, 1_000, 0).await];
     let block = json!({"scope": "debits", "reason": "bank", "note": "looked into"});
-    let free = world.post(&format!("/v1/accounts/{}/blocks", accounts[0]), &fresh_key(), block.clone()).await;
-    assert_eq!(free.status, 201, "nobody is there yet: {free:?}");
+    let customer = world.owner(&accounts[0]).await;
     // Neither unit has a replica beside the other.
     world.units[0].bank.also_knows("unit-2", 8192);
     world.units[1].bank.also_knows("unit-1", 0);
@@ -184,12 +207,9 @@ async fn once_a_member_has_officers_its_staffs_work_needs_one_in_every_unit() {
     staff(&world).await;
     for account in &accounts {
         let path = format!("/v1/accounts/{account}/blocks");
+        let customer = world.owner(account).await;
+        assert_eq!(world.post_as(&customer, &path, block.clone()).await.brief(), (403, "identity.forbidden"));
         // The other unit is told by messages.
-        until("the unit knows the officers", || async {
-            let refused = world.post(&path, &fresh_key(), block.clone()).await;
-            (refused.brief() == (403, "identity.forbidden")).then_some(())
-        })
-        .await;
         let by_li = until("the unit knows the limits", || async {
             let laid = post(&world, "li", &path, block.clone()).await;
             (laid.status == 201).then_some(laid)
@@ -207,7 +227,7 @@ async fn once_a_member_has_officers_its_staffs_work_needs_one_in_every_unit() {
             ),
         ] {
             assert_eq!(
-                world.post(&path, &fresh_key(), body).await.brief(),
+                world.post_as(&customer, &path, body).await.brief(),
                 (403, "identity.forbidden"),
                 "{path}"
             );
@@ -215,7 +235,7 @@ async fn once_a_member_has_officers_its_staffs_work_needs_one_in_every_unit() {
     }
     // The catalog takes two of the centre's head office, whatever another member's say.
     let rate = json!({"from": "2099-01-01", "rate": "1%"});
-    let nobody = world.post("/v1/rates/current", &fresh_key(), rate.clone()).await;
+    let nobody = world.post_as(&customer, "/v1/rates/current", rate.clone()).await;
     assert_eq!(nobody.brief(), (403, "identity.forbidden"));
     for officer in ["wang", "sun"] {
         let refused = post(&world, officer, "/v1/rates/current", rate.clone()).await;
@@ -232,7 +252,7 @@ async fn once_a_member_has_officers_its_staffs_work_needs_one_in_every_unit() {
     let day = world.get(&format!("/v1/accounts/{}/business-day", accounts[0])).await.body["open"].clone();
     let path = format!("/v1/accounts/{}/business-day/cut-off", accounts[0]);
     assert_eq!(
-        world.post(&path, &fresh_key(), json!({"day": day})).await.brief(),
+        world.post_as(&customer, &path, json!({"day": day})).await.brief(),
         (403, "identity.forbidden"),
         "a customer"
     );
@@ -256,11 +276,10 @@ async fn a_unit_that_is_added_later_is_told_of_a_members_officers() {
     // The centre's home, and the other one.
     let (home, later) = if slot_of(b"0000").get() < 8_192 { (0, 1) } else { (1, 0) };
     world.account(home, 0, 0).await;
-    let path = format!("/v1/accounts/{}/deposits", world.account(later, 0, 0).await);
+    let path = format!("/v1/accounts/{}", world.account(later, 0, 0).await);
     let gu = officer("gu", "head_office");
     assert_eq!(world.put("/v1/members/0000/officers/gu", &fresh_key(), gu).await.status, 201);
-    let body = json!({"amount": amount(1)});
-    assert_eq!(world.post(&path, &fresh_key(), body.clone()).await.status, 201, "nobody has told it");
+    assert_eq!(world.get_as(&token_of("gu"), &path).await.status, 403, "nobody has told it");
     let (unit, slot) = [("unit-1", 0), ("unit-2", 8_192)][later];
     world.units[home].bank.also_knows(unit, slot);
     until("the other unit is known", || async {
@@ -269,8 +288,7 @@ async fn a_unit_that_is_added_later_is_told_of_a_members_officers() {
     })
     .await;
     until("it has officers, too", || async {
-        let paid = world.post(&path, &fresh_key(), body.clone()).await;
-        (paid.brief() == (403, "identity.forbidden")).then_some(())
+        (world.get_as(&token_of("gu"), &path).await.status == 200).then_some(())
     })
     .await;
 }
@@ -280,8 +298,9 @@ async fn who_leaves_out_the_officer_gets_neither_cash_nor_credit() {
     let world = World::new(1).await;
     let account = world.account(0, 100_000, 0).await;
     let of = |what: &str| format!("/v1/accounts/{account}/{what}");
-    let path = format!("/v1/customers/{}", world.gateway.customer_of("unit-1"));
-    assert_eq!(world.put(&path, &fresh_key(), json!({"name": "Li Bing"})).await.status, 201);
+    let customer = world.owner(&account).await;
+    let path =
+        format!("/v1/customers/{}", world.get(&format!("/v1/accounts/{account}")).await.text("customer"));
     let openings = format!("{path}/accounts");
     let today: Date = world.get(&of("business-day")).await.text("open").parse().unwrap();
     for (code, kind) in [("personal-loan.test", lent()), ("personal-loan.revolving", revolving())] {
@@ -309,7 +328,7 @@ async fn who_leaves_out_the_officer_gets_neither_cash_nor_credit() {
     ];
     let mut ends = Vec::new();
     for (path, body, status, left) in cases {
-        let nobody = world.post(&path, &fresh_key(), body.clone()).await;
+        let nobody = world.post_as(&customer, &path, body.clone()).await;
         assert_eq!(nobody.brief(), (403, "identity.forbidden"), "{path} {body}");
         let done = post(&world, "li", &path, body).await;
         assert_eq!(done.status, status, "{path}: {done:?}");
@@ -324,8 +343,8 @@ async fn who_leaves_out_the_officer_gets_neither_cash_nor_credit() {
 
     // Customers draw what was granted, and open plain accounts.
     let draws = format!("/v1/accounts/{}/draws", ends[5].text("account"));
-    assert_eq!(world.post(&draws, &fresh_key(), cash(10_000)).await.status, 201);
-    assert_eq!(world.post(&openings, &fresh_key(), json!({"currency": "CNY"})).await.status, 201);
+    assert_eq!(world.post_as(&customer, &draws, cash(10_000)).await.status, 201);
+    assert_eq!(world.post_as(&customer, &openings, json!({"currency": "CNY"})).await.status, 201);
     books::audit(&world).await;
 }
 
@@ -337,6 +356,7 @@ async fn a_member_without_officers_does_nothing_that_takes_one_and_nobody_invent
     let customer = world.get(&format!("/v1/accounts/{account}")).await.text("customer");
     let openings = format!("/v1/customers/{customer}/accounts");
     staff(&world).await;
+    let customer = world.owner(&account).await;
     let cash = json!({"amount": amount(7)});
     let plain = json!({"currency": "CNY", "member": "0002", "branch": "0003"});
     let opened = world.post(&openings, &fresh_key(), plain.clone()).await;
@@ -345,20 +365,16 @@ async fn a_member_without_officers_does_nothing_that_takes_one_and_nobody_invent
     let mut overdrawn = plain;
     overdrawn["limit_minor"] = json!(-5);
     for (path, body) in [(&openings, &overdrawn), (&cash_in, &cash)] {
-        assert_eq!(world.post(path, &fresh_key(), body.clone()).await.brief(), (403, "identity.forbidden"));
+        assert_eq!(world.post_as(&customer, path, body.clone()).await.brief(), (403, "identity.forbidden"));
         assert_eq!(post(&world, "li", path, body.clone()).await.brief(), (403, "identity.forbidden"));
     }
-    // The centre's head office enters its first officer, who enters the others.
+    // The centre's head office enters its first two officers, who enter the others.
     assert_eq!(
         enter_at(&world, "0002", "sun", "he", "head_office").await.brief(),
         (403, "identity.forbidden")
     );
-    let waits = enter_at(&world, "0002", "gu", "he", "head_office").await;
-    assert_eq!((waits.status, approved(&world, "shen", &waits).await.status), (202, 201), "{waits:?}");
-    assert_eq!(enter_at(&world, "0002", "he", "lu", "teller").await.status, 201);
+    staff_second_member(&world).await;
     assert_eq!(enter_at(&world, "0002", "gu", "friend", "teller").await.brief(), (403, "identity.forbidden"));
-    let limits = world.get("/v1/members/0001/limits").await.body;
-    assert_eq!(send(&world, "PUT", "he", &fresh_key(), "/v1/members/0002/limits", limits).await.status, 200);
     assert_eq!(post(&world, "lu", &cash_in, cash).await.status, 201);
     let trial = world.get(&format!("/v1/accounts/{account}/trial-balance")).await.body;
     let mut places = trial["books"].as_array().unwrap().iter();
@@ -373,7 +389,10 @@ async fn a_member_without_officers_does_nothing_that_takes_one_and_nobody_invent
     );
     assert_eq!(enter_at(&world, "x9", "gu", "gu", "head_office").await.brief(), (404, "resource.not_found"));
     let (path, name) = ("/v1/members/x9", json!({"name": "Ninth credit union"}));
-    assert_eq!(world.put(path, &fresh_key(), name.clone()).await.brief(), (403, "identity.forbidden"));
+    assert_eq!(
+        world.send(&customer, "PUT", path, &fresh_key(), name.clone()).await.brief(),
+        (403, "identity.forbidden")
+    );
     let by = async |officer| send(&world, "PUT", officer, &fresh_key(), path, name.clone()).await;
     assert_eq!(by("sun").await.brief(), (403, "identity.forbidden"));
     assert_eq!(approved(&world, "shen", &by("gu").await).await.body["answer"], name);

@@ -3,18 +3,19 @@
 use std::path::PathBuf;
 use std::process::Command;
 
+use dujiang_sdk::Application as _;
 use serde_json::json;
 
-use crate::support::{World, fresh_key};
+use crate::support::{World, fresh_key, tokens};
 
 /// What must hold of every answer: no 500, and status, media type and body are what the document says.
 const CHECKS: &str =
     "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance";
 
 /// Put there by `scripts/install-deps test`.
-fn schemathesis() -> PathBuf {
+fn tool(name: &str) -> PathBuf {
     let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("../..");
-    root.join("target/tools/bin/schemathesis")
+    root.join("target/tools/bin").join(name)
 }
 
 /// Real things among what is made up, so that not everything ends at "there is no such account".
@@ -45,14 +46,29 @@ async fn the_document_holds_and_nothing_made_up_from_it_is_a_defect() {
     assert_eq!(world.transfer(&fresh_key(), &accounts[0], &accounts[1], 1).await.status, 201);
     let file = world.folder.path().join("schemathesis.toml");
     std::fs::write(&file, settings(&accounts, &customer)).unwrap();
-    let mut command = Command::new(schemathesis());
+    let mut command = Command::new(tool("schemathesis"));
     command.current_dir(world.folder.path()).arg("--config-file").arg(&file);
     command.args(["run", &format!("{}/openapi.json", world.gateway.url()), "--url", &world.gateway.url()]);
     command.args(["--phases", "examples,coverage,fuzzing", "--max-examples", "3", "--seed", "1"]);
+    command.args(["--header", &format!("Authorization: Bearer {}", *tokens::DEFAULT)]);
     // One worker: Python 3.11 breaks off when two threads parse source at once, which the tool does to describe its cases.
     command.args(["--no-shrink", "--workers", "1", "--checks", CHECKS]);
     let run = tokio::task::spawn_blocking(move || command.output());
     let run = run.await.unwrap().expect("schemathesis is installed by scripts/install-deps test");
     let told = String::from_utf8_lossy(&run.stdout);
     assert!(run.status.success() && told.contains("Test cases:"), "{told}");
+}
+
+#[test]
+fn the_document_is_valid_and_declares_its_security_scheme() {
+    let document = json!(dujiang_bank::Bank::default().openapi());
+    assert_eq!(document["components"]["securitySchemes"]["bearer"]["scheme"], "bearer");
+    let directory = tempfile::tempdir().unwrap();
+    let file = directory.path().join("openapi.json");
+    std::fs::write(&file, document.to_string()).unwrap();
+    let run = Command::new(tool("openapi-spec-validator"))
+        .arg(file)
+        .output()
+        .expect("openapi-spec-validator is installed by scripts/install-deps test");
+    assert!(run.status.success(), "{run:?}");
 }

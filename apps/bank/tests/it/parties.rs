@@ -30,14 +30,14 @@ async fn named(world: &World, name: &str) -> String {
     customer
 }
 
-fn card(card: usize) -> Value {
+pub(crate) fn card(card: usize) -> Value {
     let (number, born) = CARDS[card];
     json!({"party": {"type": "person", "born": born}, "document": {"type": "resident", "number": number},
         "valid_from": "2020-01-01", "valid_until": "2039-12-31"})
 }
 
 /// The person as somebody's representative.
-fn person(number: usize, name: &str) -> Value {
+pub(crate) fn person(number: usize, name: &str) -> Value {
     let (id, born) = CARDS[number];
     json!({"name": name, "born": born, "document": {"type": "resident", "number": id}, "valid_from": "2020-01-01"})
 }

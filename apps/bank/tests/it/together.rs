@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use futures_util::future::join_all;
 use serde_json::{Value, json};
 
-use crate::support::{Answer, Bank, World, amount, books, fresh_key, until};
+use crate::support::{Answer, Bank, World, amount, books, fresh_key, tokens, until};
 
 fn item(key: &str, from: &str, to: &str, minor: i64) -> Value {
     json!({"key": key, "from": from, "to": to, "amount": amount(minor)})
@@ -194,7 +194,11 @@ async fn whoever_cannot_be_done_harms_none_of_those_beside_him() {
 /// Sends to an instance as its gateway does.
 async fn send(http: &reqwest::Client, bank: &Bank, key: &str, from: &str, to: &str) -> (u16, bool, Value) {
     let url = format!("https://{}/v1/accounts/{from}/transfers", bank.address());
-    let request = http.post(url).header("dujiang-unit", "unit-1").header("dujiang-epoch", 1);
+    let request = http
+        .post(url)
+        .bearer_auth(&*tokens::DEFAULT)
+        .header("dujiang-unit", "unit-1")
+        .header("dujiang-epoch", 1);
     let body = json!({"to": to, "amount": amount(1)});
     let answer = request.header("idempotency-key", key).json(&body).send().await.unwrap();
     let replayed = answer.headers().contains_key("idempotency-replayed");
@@ -308,7 +312,7 @@ async fn no_answer_of_a_batch_comes_before_it_is_durable() {
     }
     assert!(answers.iter().all(|answer| [201, 422, 503, 504].contains(&answer.status)), "{answers:?}");
     let standby = world.units[0].postgres.standby_admin().await;
-    let sql = "SELECT FROM postings WHERE idempotency_key IN ('done', 'new')";
+    let sql = "SELECT FROM postings WHERE split_part(idempotency_key, ' ', 2) IN ('done', 'new')";
     assert_eq!(standby.query(sql, &[]).await.unwrap().len(), 2);
     books::audit(&world).await;
 }

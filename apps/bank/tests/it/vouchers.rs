@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use crate::general_ledger::{balance, trial};
 use crate::officers::{post, staff};
-use crate::support::{World, amount, fresh_key};
+use crate::support::{World, amount};
 
 fn voucher(minor: i64, debit: &str, credit: &str) -> Value {
     json!({"branch": "0001", "text": "rent of March", "entries": [
@@ -15,13 +15,13 @@ fn voucher(minor: i64, debit: &str, credit: &str) -> Value {
 #[tokio::test]
 async fn vouchers_are_in_the_books_once_and_undone_once() {
     let world = World::new(1).await;
-    world.account(0, 100_000, 0).await;
+    let customer = world.owner(&world.account(0, 100_000, 0).await).await;
     staff(&world).await;
     let path = "/v1/members/0001/vouchers";
     let stands = async |code: &str| balance(&trial(&world, "unit-1", "").await, "0001/0001", code);
 
     // By an officer, and above his limit by two.
-    let nobody = world.post(path, &fresh_key(), voucher(1, "660101", "100101")).await;
+    let nobody = world.post_as(&customer, path, voucher(1, "660101", "100101")).await;
     assert_eq!(nobody.brief(), (403, "identity.forbidden"));
     let rent = post(&world, "li", path, voucher(5_000, "660101", "100101")).await;
     assert_eq!((rent.status, rent.text("kind")), (201, "voucher".into()), "{rent:?}");

@@ -2,17 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use jsonwebtoken::crypto::{CryptoProvider, JwtVerifier, KeyUtils};
 use jsonwebtoken::errors::{Error, ErrorKind};
 use jsonwebtoken::jwk::JwkSet;
-use jsonwebtoken::signature::{self, Verifier};
-use jsonwebtoken::{Algorithm, DecodingKey, DecodingKeyKind, Validation, decode, decode_header};
-use ring::signature as by_ring;
 use serde::Deserialize;
 use serde_json::Value;
-
-/// By keys that are published, not by a secret: whoever has that could sign, too.
-const ALGORITHMS: [Algorithm; 3] = [Algorithm::RS256, Algorithm::PS256, Algorithm::ES256];
 
 /// What a token says, as far as it matters here.
 #[derive(Debug, Deserialize)]
@@ -29,71 +22,11 @@ pub(super) struct Claims {
 
 /// Reads a token that was issued for `client`, and refuses every other one (OpenID Connect Core, 3.1.3.7).
 pub(super) fn read(token: &str, keys: &JwkSet, issuer: &str, client: &str) -> Result<Claims, Error> {
-    // Done once: every later call finds it done.
-    let _ = RING.install_default();
-    let header = decode_header(token)?;
-    if !ALGORITHMS.contains(&header.alg) {
-        return Err(ErrorKind::UnsupportedAlgorithm.into());
-    }
-    let key = match (&header.kid, &keys.keys[..]) {
-        (Some(id), _) => keys.find(id),
-        (None, [only]) => Some(only),
-        (None, _) => None,
-    };
-    let key = key.ok_or_else(|| Error::from(ErrorKind::InvalidKeyFormat))?;
-    let mut rules = Validation::new(header.alg);
-    rules.set_required_spec_claims(&["exp", "iss", "aud", "sub"]);
-    rules.set_issuer(&[issuer]);
-    rules.set_audience(&[client]);
-    let claims: Claims = decode(token, &DecodingKey::from_jwk(key)?, &rules)?.claims;
+    let claims: Claims = dujiang_identity::jwt::verify(token, keys, issuer, client)?;
     if claims.azp.as_deref().is_some_and(|issued_for| issued_for != client) {
         return Err(ErrorKind::InvalidAudience.into());
     }
     Ok(claims)
-}
-
-/// With ring, as everything else here that is signed by others.
-static RING: CryptoProvider = CryptoProvider {
-    signer_factory: |_, _| Err(ErrorKind::UnsupportedAlgorithm.into()),
-    verifier_factory: |algorithm, key| Ok(Box::new(Key { algorithm: *algorithm, key: key.clone() })),
-    key_utils: KeyUtils::new_unimplemented(),
-};
-
-struct Key {
-    algorithm: Algorithm,
-    key: DecodingKey,
-}
-
-impl JwtVerifier for Key {
-    fn algorithm(&self) -> Algorithm {
-        self.algorithm
-    }
-}
-
-impl Verifier<Vec<u8>> for Key {
-    fn verify(&self, text: &[u8], signed: &Vec<u8>) -> Result<(), signature::Error> {
-        let fits = match (self.algorithm, self.key.kind()) {
-            (Algorithm::RS256, DecodingKeyKind::RsaModulusExponent { n, e }) => {
-                by_ring::RsaPublicKeyComponents { n, e }.verify(
-                    &by_ring::RSA_PKCS1_2048_8192_SHA256,
-                    text,
-                    signed,
-                )
-            }
-            (Algorithm::PS256, DecodingKeyKind::RsaModulusExponent { n, e }) => {
-                by_ring::RsaPublicKeyComponents { n, e }.verify(
-                    &by_ring::RSA_PSS_2048_8192_SHA256,
-                    text,
-                    signed,
-                )
-            }
-            (Algorithm::ES256, DecodingKeyKind::SecretOrDer(point)) => {
-                by_ring::UnparsedPublicKey::new(&by_ring::ECDSA_P256_SHA256_FIXED, point).verify(text, signed)
-            }
-            _ => return Err(signature::Error::new()),
-        };
-        fits.map_err(|_| signature::Error::new())
-    }
 }
 
 #[cfg(test)]

@@ -32,6 +32,7 @@ pub(crate) struct Shop {
 
 impl Application for Shop {
     const NAME: &'static str = "shop";
+    const REQUIRES_TOKEN: bool = false;
 
     fn migrations(&self) -> &'static [Migration] {
         &[FIRST, SECOND][..self.release]

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use dujiang_types::api::client_key;
 use dujiang_types::{DcId, SlotRange, UnitId};
 use futures_util::TryStreamExt as _;
 use tokio_postgres::Row;
@@ -290,7 +291,7 @@ fn hold(row: &Row) -> Result<Hold, tokio_postgres::Error> {
         amount_minor: row.try_get(2)?,
         currency: row.try_get(3)?,
         state: row.try_get(4)?,
-        key: row.try_get(5)?,
+        key: client_key(row.try_get(5)?).to_owned(),
         capture: row.try_get(6)?,
     })
 }

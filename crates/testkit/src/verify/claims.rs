@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use dujiang_routing::AccountNumber;
 use dujiang_types::Money;
+use dujiang_types::api::client_key;
 use uuid::Uuid;
 
 use crate::journal::{Journal, Operation, Outcome, Receipt};
@@ -19,22 +20,22 @@ const FIRST_LIGHT: &str = "first-light";
 /// A posting and the books it stands in.
 type Found<'a> = (&'a Books, Uuid, &'a Posting);
 
-/// Postings of all units by the key of the request that ordered them.
-fn by_key(all: &[Books]) -> HashMap<&str, Vec<Found<'_>>> {
+/// Postings of all units by the key of the request that ordered them. `form` maps the stored key to the map's key.
+fn by_key(all: &[Books], form: fn(&str) -> &str) -> HashMap<&str, Vec<Found<'_>>> {
     let mut keys = HashMap::<&str, Vec<Found<'_>>>::new();
     for books in all {
         for (id, posting) in &books.postings {
             if let Some(key) = &posting.key {
-                keys.entry(key).or_default().push((books, *id, posting));
+                keys.entry(form(key)).or_default().push((books, *id, posting));
             }
         }
     }
     keys
 }
 
-/// One key, one posting: holds with or without a journal.
+/// One key of one caller, one posting: holds with or without a journal.
 pub(super) fn check_keys(all: &[Books], findings: &mut Findings) {
-    for (key, found) in by_key(all).into_iter().filter(|(_, found)| found.len() > 1) {
+    for (key, found) in by_key(all, |stored| stored).into_iter().filter(|(_, found)| found.len() > 1) {
         let where_ = found.iter().map(|(books, id, _)| format!("{id} in {}", books.unit)).collect::<Vec<_>>();
         let what = format!("key {key} has {} postings: {}", found.len(), where_.join(", "));
         findings.add(Rule::Doubled, Some(&found[0].0.unit), what);
@@ -49,7 +50,8 @@ pub(super) fn check(
     whole_life: bool,
     findings: &mut Findings,
 ) -> JournalReport {
-    let keys = by_key(all);
+    let keys = by_key(all, client_key);
+    let lost: BTreeSet<&str> = lost.iter().copied().map(client_key).collect();
     let mut report = JournalReport { loads: journal.loads, ..JournalReport::default() };
     let mut receipts = HashMap::<String, &str>::new();
     for (key, operation) in &journal.operations {
@@ -260,7 +262,7 @@ fn check_nothing_else(all: &[Books], journal: &Journal, findings: &mut Findings)
     for books in all {
         for (id, posting) in &books.postings {
             let known = match (&posting.key, posting.kind.as_str()) {
-                (Some(key), _) if journal.operations.contains_key(key) => true,
+                (Some(key), _) if journal.operations.contains_key(client_key(key)) => true,
                 _ if is_first_light(books, posting) || is_by_the_bank(posting) => true,
                 // Their other sides have been checked one by one.
                 (

@@ -39,6 +39,7 @@ fn run(accounts: Vec<Account>, known: &HashMap<&str, Known<'_>>, orders: &[Order
         &mut accounts,
         known,
         |_| false,
+        &HashMap::new(),
         &orders,
         || {
             id += 1;
@@ -162,7 +163,8 @@ fn who_needs_a_busy_account_has_to_come_again_and_keeps_the_key() {
     let orders = [transfer("k", 1, 3, 6), deposit("k2", 2, 1), transfer("k", 1, 2, 6)];
     let orders: Vec<&Order> = orders.iter().collect();
     let busy = |account| account == number(3);
-    let done = decide(&mut accounts, &HashMap::new(), busy, &orders, || Uuid::from_u128(1)).unwrap();
+    let done = decide(&mut accounts, &HashMap::new(), busy, &HashMap::new(), &orders, || Uuid::from_u128(1))
+        .unwrap();
     assert_eq!(codes(&done), [Err(Code::Overloaded), Ok(201), Ok(201)]);
 }
 
@@ -274,7 +276,7 @@ proptest! {
             }))));
             let mut accounts: Accounts = books.values().cloned().collect();
             let refs: Vec<&Order> = batch.iter().collect();
-            let done = decide(&mut accounts, &known, |_| false, &refs, || { id += 1; Uuid::from_u128(id) }).unwrap();
+            let done = decide(&mut accounts, &known, |_| false, &HashMap::new(), &refs, || { id += 1; Uuid::from_u128(id) }).unwrap();
             for (offset, answer) in done.answers.iter().enumerate() {
                 let index = first * size + offset;
                 let answer = answer.as_ref().unwrap();
@@ -390,17 +392,19 @@ fn what_is_held_is_as_good_as_gone_to_what_goes_out_besides_it() {
 }
 
 #[test]
-fn where_there_are_officers_cash_moves_by_their_order_only() {
-    let staffed = Account { is_staffed: true, ..account(1, 10, 0) };
+fn a_denied_order_moves_nothing_and_leaves_its_key_unused() {
+    let mut accounts: Accounts = [account(1, 10, 0)].into_iter().collect();
     let withdrawal = |key| Order::new(key, What::Withdrawal { from: number(1) }, cny(15), "");
     let orders = [
         deposit("in", 1, 5),
         withdrawal("out"),
-        deposit("an officer's", 1, 5).judged(),
-        withdrawal("an officer's, too").judged(),
-        withdrawal("too much").judged(),
+        deposit("in", 1, 5),
+        withdrawal("out"),
+        withdrawal("too much"),
     ];
-    let done = run(vec![staffed], &HashMap::new(), &orders);
+    let denied = HashMap::from([0, 1].map(|index| (index, Problem::new(Code::Forbidden, ""))));
+    let done =
+        decide(&mut accounts, &HashMap::new(), |_| false, &denied, &orders.each_ref(), Uuid::now_v7).unwrap();
     let forbidden = Err(Code::Forbidden);
     assert_eq!(codes(&done), [forbidden, forbidden, Ok(201), Ok(201), Err(Code::InsufficientFunds)]);
     let legs: Vec<_> =

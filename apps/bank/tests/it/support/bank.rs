@@ -53,7 +53,7 @@ impl Bank {
     pub(crate) fn write_units(&self, slots: &str, mesh: &str, database_port: u16) {
         let file = serde_json::json!({"dc": "a", "mesh": mesh, "units": [{
             "unit": self.name, "application": "bank", "host": "127.0.0.1", "port": database_port,
-            "database": "bank", "role": "bank", "slots": [slots]}]});
+            "database": "bank", "role": "bank", "slots": [slots]}], "issuers": {"bank": super::tokens::ISSUER.entry()}});
         let fresh = self.units.with_extension("new");
         std::fs::write(&fresh, file.to_string()).unwrap();
         std::fs::rename(fresh, &self.units).unwrap();
@@ -61,9 +61,14 @@ impl Bank {
 
     /// Adds another unit to the file: one without a replica in this data center, of which one slot is told.
     pub(crate) fn also_knows(&self, unit: &str, slot: u16) {
+        self.set("elsewhere", serde_json::json!([{"unit": unit, "application": "bank", "slot": slot}]));
+    }
+
+    /// Replaces one field of the units file.
+    pub(crate) fn set(&self, field: &str, value: serde_json::Value) {
         let mut file: serde_json::Value =
             serde_json::from_slice(&std::fs::read(&self.units).unwrap()).unwrap();
-        file["elsewhere"] = serde_json::json!([{"unit": unit, "application": "bank", "slot": slot}]);
+        file[field] = value;
         let fresh = self.units.with_extension("new");
         std::fs::write(&fresh, file.to_string()).unwrap();
         std::fs::rename(fresh, &self.units).unwrap();

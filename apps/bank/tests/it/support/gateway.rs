@@ -82,6 +82,7 @@ impl Listener for Mesh {
 pub(crate) struct Caller {
     address: SocketAddr,
     http: reqwest::Client,
+    token: String,
 }
 
 impl Deref for Gateway {
@@ -119,7 +120,7 @@ impl Gateway {
             tokio::spawn(async move { axum::serve(listener, router).await.unwrap() }),
             tokio::spawn(async move { axum::serve(secured, same).await.unwrap() }),
         ];
-        Self { caller: Caller { address, http }, mesh, shared, tasks }
+        Self { caller: Caller { address, http, token: super::tokens::DEFAULT.clone() }, mesh, shared, tasks }
     }
 
     /// Where applications reach it.
@@ -164,6 +165,16 @@ impl Gateway {
 }
 
 impl Caller {
+    /// The same client with another token; an empty one sends no `Authorization` header.
+    pub(crate) fn with_token(&self, token: &str) -> Self {
+        Self { token: token.to_owned(), ..self.clone() }
+    }
+
+    pub(crate) fn request(&self, method: &str, path: &str) -> reqwest::RequestBuilder {
+        let request = self.http.request(method.parse().unwrap(), format!("{}{path}", self.url()));
+        if self.token.is_empty() { request } else { request.bearer_auth(&self.token) }
+    }
+
     pub(crate) fn url(&self) -> String {
         format!("http://{}", self.address)
     }
@@ -188,7 +199,7 @@ impl Caller {
         headers: &[(&str, &str)],
         body: Option<String>,
     ) -> Answer {
-        let mut request = self.http.request(method.parse().unwrap(), format!("{}{path}", self.url()));
+        let mut request = self.request(method, path);
         for (name, value) in headers {
             request = request.header(*name, *value);
         }
@@ -206,12 +217,10 @@ impl Caller {
 
     /// Sends a document, or asks for one; status and what was answered.
     pub(crate) async fn document(&self, path: &str, xml: Option<Vec<u8>>) -> (u16, Vec<u8>) {
-        let url = format!("{}{path}", self.url());
         let request = match xml {
-            None => self.http.get(url),
+            None => self.request("GET", path),
             Some(xml) => self
-                .http
-                .post(url)
+                .request("POST", path)
                 .header("idempotency-key", super::fresh_key())
                 .header("content-type", "application/xml")
                 .body(xml),

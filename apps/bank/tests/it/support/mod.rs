@@ -3,6 +3,7 @@
 pub(crate) mod bank;
 pub(crate) mod books;
 pub(crate) mod gateway;
+pub(crate) mod tokens;
 
 use serde_json::Value;
 use tempfile::TempDir;
@@ -107,8 +108,31 @@ impl World {
     }
 
     async fn write(&self, method: &str, path: &str, key: &str, body: Value) -> Answer {
+        self.send(&tokens::DEFAULT, method, path, key, body).await
+    }
+
+    /// A token of the customer who owns the account.
+    pub(crate) async fn owner(&self, account: &str) -> String {
+        tokens::token("customer", "", &self.get(&format!("/v1/accounts/{account}")).await.text("customer"))
+    }
+
+    pub(crate) async fn post_as(&self, token: &str, path: &str, body: Value) -> Answer {
+        self.send(token, "POST", path, &fresh_key(), body).await
+    }
+
+    pub(crate) async fn get_as(&self, token: &str, path: &str) -> Answer {
+        let caller = self.gateway.with_token(token);
+        until("a response", || async {
+            Some(caller.call("GET", path, None, None).await).filter(Answer::is_outcome)
+        })
+        .await
+    }
+
+    /// Sends with a token until there is an outcome.
+    pub(crate) async fn send(&self, token: &str, method: &str, path: &str, key: &str, body: Value) -> Answer {
+        let caller = self.gateway.with_token(token);
         until("an outcome", || async {
-            let answer = self.gateway.call(method, path, Some(key), Some(body.to_string())).await;
+            let answer = caller.call(method, path, Some(key), Some(body.to_string())).await;
             answer.is_outcome().then_some(answer)
         })
         .await

@@ -1,0 +1,259 @@
+//! The only path from a request handler to the database.
+//!
+//! Handlers cannot extract a [`UnitContext`]. They extract [`Access`], which checks the endpoint's scope, keeps the context
+//! private, and authorizes every read and write ([`crate::policy`]). Every write by an officer becomes a [`Task`], which passes
+//! limits and maker-checker ([`crate::officers`]).
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use axum::extract::{FromRequestParts, MatchedPath};
+use dujiang_routing::AccountNumber;
+use dujiang_sdk::{
+    Authenticated, Code, Failure, Outcome, Rejection, Reply, RequestKey, Transaction, UnitContext, Work,
+};
+use http::Uri;
+use http::request::Parts;
+use jiff::civil::Date;
+use tokio_postgres::error::SqlState;
+use uuid::Uuid;
+
+use crate::Bank;
+use crate::accounts::Account;
+use crate::engine::{Answer, Order};
+use crate::input::{self, Routing};
+use crate::officers::{self, End, OfficerOrder, Ordered, Task};
+use crate::policy::{self, Mode, Principal, PrincipalType, Resource, Scope, denied, lookup};
+
+/// Most transfers in one request of an officer: each takes its own transaction.
+const OFFICER_ORDERS_MAX: usize = 200;
+
+/// A principal's access to the unit of one request.
+pub(crate) struct Access {
+    bank: Arc<Bank>,
+    context: UnitContext,
+    routing: Routing,
+    principal: Principal,
+    uri: Uri,
+}
+
+/// The result of one order among many.
+pub(crate) enum Submission {
+    /// Booked or rejected.
+    Decided(Answer),
+    /// Waiting for a second officer.
+    Pending { order: Box<OfficerOrder>, replayed: bool },
+}
+
+impl FromRequestParts<Arc<Bank>> for Access {
+    type Rejection = Rejection;
+
+    async fn from_request_parts(parts: &mut Parts, bank: &Arc<Bank>) -> Result<Self, Rejection> {
+        let route = parts.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
+        let scope = Scope::of_endpoint(parts.method.as_str(), route);
+        let (Some(scope), Some(Authenticated { claims, context })) = (scope, parts.extensions.remove())
+        else {
+            return Err(denied("the endpoint has no access rule").into());
+        };
+        let principal = Principal::new(claims)?;
+        principal.require(scope)?;
+        let routing = Routing::new(context.clone());
+        Ok(Self { bank: Arc::clone(bank), context, routing, principal, uri: parts.uri.clone() })
+    }
+}
+
+impl Deref for Access {
+    type Target = Routing;
+
+    fn deref(&self) -> &Routing {
+        &self.routing
+    }
+}
+
+impl Access {
+    /// The member to which results that span members must be restricted. `None` for the centre, and for customers, who
+    /// reach only their own data.
+    pub(crate) fn member_filter(&self) -> Option<&str> {
+        self.principal.member().filter(|_| !self.principal.is_group_wide(Mode::Read))
+    }
+
+    /// The stored form of an idempotency key from the request body.
+    pub(crate) fn scoped_key(&self, key: &str) -> String {
+        self.principal.claims().scoped_key(key)
+    }
+
+    /// The whole unit, for group-wide channels only: no ownership rule or limit applies to them.
+    pub(crate) fn whole_unit(&self) -> Result<&UnitContext, Failure> {
+        if self.principal.is_group_wide(Mode::Write) {
+            return Ok(&self.context);
+        }
+        Err(Failure::Refused(denied("this operation is reserved for channels of member 0000")))
+    }
+
+    /// Reads data of the account, customer or member in the request path.
+    pub(crate) async fn read<W: Work>(&self, work: &W) -> Result<W::Output, Failure> {
+        self.context.read(&Guarded { access: self, mode: Mode::Read, work }).await.map_err(reject_unstorable)
+    }
+
+    /// Reads the account in the request path, batched with other requests. Owners and channels need no further query.
+    pub(crate) async fn account(&self, number: AccountNumber) -> Result<Account, Failure> {
+        let found = self.bank.balances.submit(&self.context, number).await;
+        let owner = match &found {
+            Ok(account) => Some(account.owner()),
+            Err(Failure::Refused(_)) => None,
+            Err(_) => return found,
+        };
+        if self.is_officer() || self.principal.reach(Mode::Read, owner.as_ref(), false).is_err() {
+            Box::pin(self.read(&NoWork)).await?;
+        }
+        found
+    }
+
+    /// Writes metadata of the account in the request path. No limit applies, so the work must not post.
+    pub(crate) async fn annotate<W: Work>(&self, work: &W) -> Result<W::Output, Failure> {
+        self.context
+            .write(&Guarded { access: self, mode: Mode::Write, work })
+            .await
+            .map_err(reject_unstorable)
+    }
+
+    /// Runs an idempotent write on the account in the request path. Officers are denied, because only tasks pass their limits.
+    pub(crate) async fn once<W: Work<Output = Outcome>>(
+        &self,
+        key: &RequestKey,
+        work: &W,
+    ) -> Result<Reply, Failure> {
+        if self.is_officer() {
+            return Err(Failure::Refused(denied("this operation is not available to officers")));
+        }
+        self.context
+            .once(key, &Guarded { access: self, mode: Mode::Write, work })
+            .await
+            .map_err(reject_unstorable)
+    }
+
+    /// Executes a task once, or queues it for approval.
+    pub(crate) async fn order(&self, key: &RequestKey, task: Task) -> Result<Reply, Failure> {
+        let work =
+            Ordered { context: &self.context, principal: &self.principal, task: &task, key: key.as_str() };
+        Box::pin(self.context.once(key, &work)).await.map_err(reject_unstorable)
+    }
+
+    /// Approves or rejects a pending order.
+    pub(crate) async fn review(
+        &self,
+        key: &RequestKey,
+        order: Uuid,
+        approved: bool,
+    ) -> Result<Reply, Failure> {
+        let work = End { context: &self.context, principal: &self.principal, order, approved };
+        self.context.once(key, &work).await.map_err(reject_unstorable)
+    }
+
+    /// Submits a cash movement, transfer or payment. The batch authorizes it from the account row that it locks anyway.
+    pub(crate) async fn submit(&self, order: Order, value_day: Option<Date>) -> Result<Reply, Failure> {
+        if !self.is_officer() && value_day.is_none() {
+            return self.bank.orders.submit(&self.context, (self.principal.clone(), order)).await?.reply();
+        }
+        // The key is bound to the task, not to the request, so a retry may use another endpoint.
+        let task = Task::of(&order, value_day);
+        let content = serde_json::to_vec(&task).map_err(|error| Failure::internal(error.to_string()))?;
+        let caller = policy::caller_name(self.principal.claims());
+        Box::pin(self.order(&RequestKey::new(order.key.as_str(), &[caller.as_bytes(), &content]), task)).await
+    }
+
+    /// Submits many orders, each authorized as by [`Access::submit`]. Results are in the order of `orders`.
+    pub(crate) async fn submit_all(
+        &self,
+        orders: Vec<Order>,
+    ) -> Result<Vec<Result<Submission, Failure>>, Failure> {
+        if !self.is_officer() {
+            let orders = orders.into_iter().map(|order| (self.principal.clone(), order)).collect();
+            let answers = self.bank.orders.submit_all(&self.context, orders).await;
+            return Ok(answers.into_iter().map(|answer| answer.map(Submission::Decided)).collect());
+        }
+        if orders.len() > OFFICER_ORDERS_MAX {
+            let detail =
+                format!("an officer submits at most {OFFICER_ORDERS_MAX} transfers per request; split it");
+            return Err(Failure::refused(Code::RequestInvalid, detail));
+        }
+        let mut results = Vec::with_capacity(orders.len());
+        for order in orders {
+            results.push(self.submit(order, None).await.and_then(|reply| Submission::of(&reply)));
+        }
+        Ok(results)
+    }
+
+    fn is_officer(&self) -> bool {
+        self.principal.kind() == PrincipalType::Officer
+    }
+
+    async fn authorize_path(&self, tx: &Transaction, mode: Mode) -> Result<(), Failure> {
+        if self.is_officer() {
+            officers::registered(tx, &self.principal, Mode::Read).await?;
+        }
+        let mut segments = self.uri.path().split('/').skip(2);
+        let resource = match (segments.next(), segments.next()) {
+            (Some("accounts"), Some(number)) => {
+                Resource::Account(input::account(number).map_err(Failure::Refused)?)
+            }
+            (Some("customers"), Some(customer)) => Resource::Customer(customer),
+            (Some("members"), Some(member)) => Resource::Member(member),
+            (Some("products" | "rates"), _) if mode == Mode::Read => return Ok(()),
+            _ => return Err(Failure::Refused(denied("the resource has no access rule"))),
+        };
+        lookup::authorize(tx, &self.principal, mode, resource).await
+    }
+}
+
+impl Submission {
+    fn of(reply: &Reply) -> Result<Self, Failure> {
+        let (body, replayed) = (reply.outcome.body(), reply.replayed);
+        let decided = |outcome| Self::Decided(Answer { outcome, replayed });
+        let parsed = if reply.outcome.status() >= 400 {
+            serde_json::from_str(body).map(Err).map(decided)
+        } else if let Ok(receipt) = serde_json::from_str(body) {
+            Ok(decided(Ok(receipt)))
+        } else {
+            serde_json::from_str(body).map(|order| Self::Pending { order, replayed })
+        };
+        parsed.map_err(|error| Failure::internal(format!("malformed order outcome: {error}")))
+    }
+}
+
+/// Work that runs after the resource in the request path is authorized, in the same transaction.
+struct Guarded<'a, W> {
+    access: &'a Access,
+    mode: Mode,
+    work: &'a W,
+}
+
+impl<W: Work> Work for Guarded<'_, W> {
+    type Output = W::Output;
+    async fn run(&self, tx: &Transaction) -> Result<W::Output, Failure> {
+        self.access.authorize_path(tx, self.mode).await?;
+        self.work.run(tx).await
+    }
+}
+
+struct NoWork;
+
+impl Work for NoWork {
+    type Output = ();
+    async fn run(&self, _: &Transaction) -> Result<(), Failure> {
+        Ok(())
+    }
+}
+
+/// Reports request values that PostgreSQL cannot represent as validation errors, whichever field carried them.
+fn reject_unstorable(failure: Failure) -> Failure {
+    let Failure::Internal { source: Some(error), .. } = &failure else { return failure };
+    let detail = match error.code() {
+        Some(&SqlState::CHARACTER_NOT_IN_REPERTOIRE | &SqlState::UNTRANSLATABLE_CHARACTER) => {
+            "a text contains a NUL character; remove it"
+        }
+        Some(&SqlState::DATETIME_FIELD_OVERFLOW) => "a date is out of range; check its year",
+        _ => return failure,
+    };
+    Failure::refused(Code::RequestInvalid, detail)
+}

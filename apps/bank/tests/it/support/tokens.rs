@@ -1,0 +1,22 @@
+//! Access tokens. Each has every scope, so a denial shows what the principal itself may not do.
+
+use std::sync::LazyLock;
+
+use dujiang_sdk::testing::TestIssuer;
+use serde_json::json;
+
+pub(crate) const SCOPES: &str = "accounts:read accounts:open accounts:manage payments:write customers:write cash:write \
+    credit:write corrections:write holds:write ledger:read events:read business-day:write catalog:write catalog:publish \
+    staff:write orders:approve";
+
+pub(crate) static ISSUER: LazyLock<TestIssuer> = LazyLock::new(TestIssuer::default);
+/// A group-wide channel: the caller unless a test names another.
+pub(crate) static DEFAULT: LazyLock<String> = LazyLock::new(|| token("channel", "0000", "tests"));
+
+pub(crate) fn token(kind: &str, member: &str, subject: &str) -> String {
+    scoped(kind, member, subject, SCOPES)
+}
+
+pub(crate) fn scoped(kind: &str, member: &str, subject: &str, scope: &str) -> String {
+    ISSUER.sign(&json!({"principal_type": kind, "member": member, "sub": subject, "scope": scope}))
+}
