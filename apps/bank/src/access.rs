@@ -184,6 +184,11 @@ impl Access {
         Ok(results)
     }
 
+    /// True if internal notes must be left out of the response.
+    pub(crate) fn is_customer(&self) -> bool {
+        self.principal.kind() == PrincipalType::Customer
+    }
+
     fn is_officer(&self) -> bool {
         self.principal.kind() == PrincipalType::Officer
     }

@@ -15,6 +15,7 @@ use crate::credit::OpenCredit;
 use crate::lending::Lend;
 use crate::policy::{CENTRE, Mode, Principal, PrincipalType, Resource, Scope, lookup};
 
+const PAYEE: &str = "SELECT to_account FROM postings WHERE posting = $1 AND kind = 'transfer'";
 const PRINCIPAL: &str = "SELECT abs(balance_minor) AS minor, currency FROM accounts WHERE account = $1";
 /// Locked: nothing more comes in between its being weighed and being done.
 const BALANCE: &str =
@@ -60,7 +61,17 @@ impl Task {
             | Self::Transfer { value_day, .. } => value_day.map(|_| Scope::Corrections),
             Self::Opening(opening) => opening.is_a_favour().then_some(Scope::Credit),
             Self::AccountStep { to, .. } => to.map(|_| Scope::Payments),
+            Self::Relation { relation, .. } => relation.holder_customer.is_some().then_some(Scope::Payments),
             _ => None,
+        }
+    }
+
+    /// True if the task can release more money than its weight shows, such as unsettled interest or an overdraft.
+    pub(super) fn always_needs_checker(&self) -> bool {
+        match self {
+            Self::Lift { .. } | Self::AccountStep { to: Some(_), .. } => true,
+            Self::Opening(opening) => opening.interest_to.is_some(),
+            _ => false,
         }
     }
 
@@ -87,6 +98,12 @@ impl Task {
                 // Customers choose their member; staff open accounts only at their own.
                 resources.extend(principal.member().map(|_| Resource::Member(&opening.member)));
                 resources.extend(opening.interest_to.map(Resource::Account));
+            }
+            // Reversing a transfer debits its payee.
+            Self::Reversal { posting, .. } => {
+                if let Some(row) = tx.query_opt(PAYEE, &[posting]).await? {
+                    resources.push(Resource::Account(number_of(row.try_get(0)?)?));
+                }
             }
             _ => {}
         }
@@ -123,8 +140,6 @@ impl Task {
             }
             Self::Opening(opening) => Ok(match opening.overdraft() {
                 Some(amount) => Weight::Amount(Business::Credit, amount),
-                // Directing a customer's interest to another account is a standing mandate.
-                None if opening.interest_to.is_some() => Weight::Duty(Duty::Mandates),
                 None => Weight::Duty(Duty::Accounts),
             }),
             Self::Transfer { amount, .. }

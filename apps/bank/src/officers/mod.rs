@@ -137,6 +137,14 @@ impl<'a> Entry<'a> {
 
     /// What the officer may do about it.
     async fn decide(&self, tx: &Transaction) -> Result<Decision, Failure> {
+        let decision = self.decide_by_weight(tx).await?;
+        if decision == Decision::Allowed && self.task.always_needs_checker() {
+            return Ok(Decision::NeedsChecker(self.officer.role.max(Role::SeniorTeller)));
+        }
+        Ok(decision)
+    }
+
+    async fn decide_by_weight(&self, tx: &Transaction) -> Result<Decision, Failure> {
         let member = self.officer.member.as_str();
         let (business, amount) = match self.weight {
             Weight::Duty(duty) => return Ok(duty.decide(self.officer.role)),

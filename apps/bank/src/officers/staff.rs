@@ -64,7 +64,13 @@ impl OfficerChange {
         tx.query(LOCK, &[]).await?;
         let before = tx.query_opt(REVISION, &[&self.member, &self.officer]).await?;
         let before: i32 = before.map(|row| row.try_get(0)).transpose()?.unwrap_or(0);
+        let was_provisioned = is_self_managed(tx, CENTRE).await?;
         self.put(tx, before + 1).await?;
+        // Otherwise provisioning by a channel would reopen.
+        if was_provisioned && !is_self_managed(tx, CENTRE).await? {
+            let detail = "the centre needs two head_office officers; register a successor first";
+            return Err(Failure::refused(Code::Refused, detail));
+        }
         if heads(tx, CENTRE).await? == 0 || heads(tx, &self.member).await? == 0 {
             let detail = format!(
                 "head office comes first, that of {CENTRE} before any other's, and is dismissed last"

@@ -76,9 +76,9 @@ pub(crate) struct RelationRequest {
     pub(super) share_bp: u16,
     /// The person, whether a customer or not.
     pub(super) holder: PersonBody,
-    /// The holder's customer number, whose tokens then carry the mandate. Needed if the holder is a customer of another unit.
+    /// The holder's customer number, whose tokens then carry the mandate. Without it the relation grants no access.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub(super) holder_customer: Option<String>,
+    pub(crate) holder_customer: Option<String>,
     /// The first day.
     #[schema(value_type = String, format = Date)]
     pub(super) from: Date,

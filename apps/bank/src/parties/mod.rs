@@ -38,8 +38,8 @@ const SHOW: &str = "
 const BECOME: &str = "
     UPDATE customers SET name = $2, kind = $3, born = $4, incapable = $5, state = coalesce(state, 'pending') WHERE customer = $1";
 const RELATE: &str = "
-    INSERT INTO relations (customer, relation, kind, share_bp, holder, person, from_day, until_day)
-    SELECT $1::text, count(*) + 1, $2::text, $3::smallint, $4::text, $5::jsonb, $6::date, $7::date FROM relations
+    INSERT INTO relations (customer, relation, kind, share_bp, holder, person, from_day, until_day, holder_customer)
+    SELECT $1::text, count(*) + 1, $2::text, $3::smallint, $4::text, $5::jsonb, $6::date, $7::date, $8::text FROM relations
     WHERE customer = $1";
 const END: &str = "
     UPDATE relations SET until_day = $3::date
@@ -284,7 +284,8 @@ impl Work for Relate<'_> {
         };
         let (word, shown) = (word(relation.kind), serde_json::to_value(holder).map_err(malformed)?);
         let holder = relation.holder.as_str();
-        tx.query(RELATE, &[&self.customer, &word, &share, &holder, &shown, from, until]).await?;
+        tx.query(RELATE, &[&self.customer, &word, &share, &holder, &shown, from, until, holder_customer])
+            .await?;
         answer(tx, self.customer, today).await
     }
 }

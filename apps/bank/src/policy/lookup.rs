@@ -9,11 +9,11 @@ use super::{Mode, Owner, Principal, PrincipalType, Resource};
 
 const ACCOUNT: &str = "SELECT customer, member FROM accounts WHERE account = $1";
 const CUSTOMER: &str = "SELECT customer, home_member(customers) FROM customers WHERE customer = $1";
-/// A mandate covers the accounts at the member that recorded it. Holders numbered `p-<digest>` are not linked to a customer;
-/// registering such a number must not confer their mandate.
+/// A mandate covers the accounts at the member that recorded it.
 const MANDATES: &str = "
-    SELECT account, holder FROM accounts JOIN customers USING (customer) JOIN relations USING (customer), business_day
-    WHERE account = ANY($1) AND accounts.member = home_member(customers) AND holder !~ '^p-[0-9a-f]{30}$'
+    SELECT account, holder_customer
+    FROM accounts JOIN customers USING (customer) JOIN relations USING (customer), business_day
+    WHERE account = ANY($1) AND accounts.member = home_member(customers) AND holder_customer IS NOT NULL
         AND relations.kind IN ('legal_representative', 'authorised_signatory', 'guardian')
         AND from_day <= day AND (until_day IS NULL OR until_day >= day)";
 

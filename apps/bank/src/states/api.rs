@@ -196,7 +196,7 @@ impl Work for Get {
     }
 }
 
-/// How an account stands in its life, and the blocks upon it.
+/// How an account stands in its life, and the blocks upon it. Customers do not see notes or officers.
 #[utoipa::path(
     get, path = "/v1/accounts/{account}/state", tag = "states",
     params(("account" = String, Path, description = "Account number")),
@@ -211,7 +211,15 @@ pub(crate) async fn get_state(
     Path(account): Path<String>,
 ) -> Result<Json<Standing>, Rejection> {
     let account = input::own_account(&access, &account)?;
-    Ok(Json(access.read(&Get(account)).await?))
+    let mut standing = access.read(&Get(account)).await?;
+    if access.is_customer() {
+        for block in &mut standing.blocks {
+            block.note.clear();
+            block.laid_by = None;
+            block.lifted_by = None;
+        }
+    }
+    Ok(Json(standing))
 }
 
 /// Takes a step of an account's life. Closing settles its interest and pays the balance to another account.

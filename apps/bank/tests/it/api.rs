@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use crate::support::{World, amount, books, fresh_key, until};
+use crate::support::{World, amount, books, fresh_key, tokens, until};
 
 #[tokio::test]
 async fn a_day_at_the_bank() {
@@ -284,7 +284,10 @@ async fn it_says_how_it_is_and_what_it_offers() {
             .map(|part| part.split_once('}').map_or(part.into(), |(_, rest)| format!("x{rest}")))
             .collect();
         for method in operations.as_object().unwrap().keys() {
-            let answer = world.gateway.call(&method.to_uppercase(), &path, None, None).await;
+            // Only officers review orders.
+            let kind = if path.contains("/orders/") { "officer" } else { "channel" };
+            let caller = world.gateway.with_token(&tokens::token(kind, "0000", "tests"));
+            let answer = caller.call(&method.to_uppercase(), &path, None, None).await;
             assert_ne!(answer.code(), "route.unknown", "{method} {path}");
             if method != "get" {
                 assert_eq!(answer.brief(), (400, "idempotency.key_missing"), "{method} {path}");

@@ -56,6 +56,9 @@ async fn a_new_bank_is_closed_and_follows_its_issuers_keys() {
     );
     assert_eq!(register(&tokens::DEFAULT, "shen").await.status, 201);
     assert_eq!(register(&tokens::DEFAULT, "third").await.brief(), DENIED, "provisioning is over");
+    let demotion =
+        send(&world, "PUT", "gu", "k", "/v1/members/0000/officers/gu", officer("gu", "teller")).await;
+    assert_eq!(approved(&world, "shen", &demotion).await.status, 409, "provisioning cannot reopen");
 
     // The token is cached by now, and must not outlive its key.
     for (issuers, status) in [
@@ -97,6 +100,12 @@ async fn a_tellers_limit_applies_on_every_endpoint() {
         assert_eq!(post(&world, "li", &at(&a, what), body).await.text("state"), "pending", "{what}");
     }
     assert_eq!(world.balance(&a).await, 1_000_000);
+    // An empty account can still carry interest or an overdraft.
+    let block = json!({"scope": "debits", "reason": "bank", "note": "suspected fraud"});
+    assert_eq!(post(&world, "li", &at(&b, "/blocks"), block).await.status, 201);
+    assert_eq!(world.get_as(&world.owner(&b).await, &at(&b, "/state")).await.body["blocks"][0]["note"], "");
+    assert_eq!(post(&world, "li", &at(&b, "/blocks/1/lift"), json!({"reason": "bank"})).await.status, 202);
+    assert_eq!(post(&world, "li", &at(&b, "/state"), json!({"step": "close", "to": a})).await.status, 202);
     assert_eq!(approved(&world, "wang", &single).await.body["answer"]["kind"], "transfer");
     assert_eq!(approved(&world, "wang", &payment).await.body["answer"]["kind"], "payment_out");
     // Small transfers in bulk count towards the daily limit.
@@ -146,9 +155,11 @@ async fn another_customers_account_needs_a_mandate() {
     let relations = format!("{grantor}/relations");
     let mut mandate =
         json!({"kind": "authorised_signatory", "holder": person(1, "Wang"), "from": "2020-01-01"});
-    let unlinked = world.post(&relations, &fresh_key(), mandate.clone()).await.body;
-    let impostor = tokens::token("customer", "", unlinked["relations"][0]["holder"].as_str().unwrap());
-    assert_eq!(world.get_as(&impostor, &at(&other, "")).await.brief(), DENIED);
+    assert_eq!(post(&world, "li", &format!("/v1/customers/{holder}/documents"), card(1)).await.status, 201);
+    assert_eq!(world.post(&relations, &fresh_key(), mandate.clone()).await.status, 201);
+    assert_eq!(attempt().await, (403, 403), "a matching document alone grants nothing");
+    post(&world, "li", &format!("{relations}/1/end"), json!({"until": "2020-01-01"})).await;
+    mandate["from"] = json!("2020-02-01");
     mandate["holder_customer"] = json!(holder);
     assert_eq!(world.post_as(&token, &relations, mandate.clone()).await.brief(), DENIED);
     let waits = post(&world, "li", &relations, mandate).await;
@@ -174,7 +185,7 @@ async fn staff_see_and_change_only_their_own_member() {
     let world = World::new(1).await;
     let first = world.account(0, 1_000, 0).await;
     let second = another(&world, &first, json!({"currency": "CNY", "member": "0002"})).await;
-    assert_eq!(world.transfer(&fresh_key(), &first, &second, 500).await.status, 201);
+    let paid = world.transfer(&fresh_key(), &first, &second, 500).await.text("posting");
     staff(&world).await;
     staff_second_member(&world).await;
     assert_eq!(
@@ -192,6 +203,8 @@ async fn staff_see_and_change_only_their_own_member() {
         let get = async |path: &str| world.get_as(&token, path).await;
         assert_eq!(get(&at(&second, "/trial-balance")).await.brief(), DENIED);
         assert_eq!(get(&order.text("at")).await.brief(), DENIED);
+        let reversal = at(&first, &format!("/postings/{paid}/reversal"));
+        assert_eq!(world.post_as(&token, &reversal, json!({})).await.brief(), DENIED);
         for (path, field) in [(at(&any, "/trial-balance"), "books"), (customer.clone(), "accounts")] {
             let listed = get(&path).await.body[field].as_array().unwrap().clone();
             assert!(!listed.is_empty() && listed.iter().all(|one| one["member"] == "0001"), "{listed:?}");
