@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use dujiang_types::platform::{ApplicationSpec, DataCenterSpec, KeySource};
-use dujiang_types::unit::{BUFFERS_MB_MIN, Durability, UnitSpec};
+use dujiang_types::spelling::nearest;
+use dujiang_types::unit::{BUFFERS_MB_MIN, Durability, Phase, UnitSpec, UnitStatus};
 use dujiang_types::{AppId, DcId, SlotRange, UnitId};
 
 use crate::records::Records;
@@ -24,6 +25,18 @@ const SLOT_RANGES_MAX: usize = 256;
 const ROUTES_MAX: usize = 64;
 /// Names that mean something to PostgreSQL or to the agent's own roles.
 const APPLICATION_NAMES_RESERVED: [&str; 4] = ["dujiang", "postgres", "template0", "template1"];
+
+/// Formats a deserialization error with the field's path and, for an unknown field or variant, the nearest valid name.
+pub(crate) fn describe(error: &serde_path_to_error::Error<serde_json::Error>) -> String {
+    // serde's format: unknown field `NAME`, expected one of `VALID`, ...
+    let cause = error.inner().to_string();
+    let mut quoted = cause.split('`').skip(1).step_by(2);
+    let unknown = quoted.next().filter(|_| cause.starts_with("unknown "));
+    match unknown.and_then(|name| nearest(name, quoted)) {
+        Some(name) => format!("{error}; did you mean `{name}`?"),
+        None => error.to_string(),
+    }
+}
 
 /// Mistakes of a data center's spec; empty if there is none.
 pub(crate) fn data_center(records: &Records, name: &DcId, spec: &DataCenterSpec) -> Vec<String> {
@@ -178,6 +191,9 @@ pub(crate) fn unit(records: &Records, name: &UnitId, spec: &UnitSpec) -> Vec<Str
     }
     if let Some(old) = records.units.get(name) {
         unit_change(&mut mistakes, &old.spec, &old.status.home, spec);
+        if !old.spec.replicas.is_subset(&spec.replicas) {
+            replica_removal(&mut mistakes, &old.status, spec);
+        }
     }
     mistakes.0
 }
@@ -237,6 +253,28 @@ fn unit_change(mistakes: &mut Mistakes, old: &UnitSpec, home: &DcId, new: &UnitS
     if let Some(range) = lost {
         mistakes
             .add(format!("spec.slots: {range} cannot be taken away; customers in it would be unreachable"));
+    }
+}
+
+/// A replica may be removed only while the remaining ones provably hold every commit and can acknowledge new ones.
+fn replica_removal(errors: &mut Mistakes, status: &UnitStatus, new: &UnitSpec) {
+    match &status.phase {
+        Phase::Forming => {}
+        Phase::Serving => {
+            let starved = status.claims.iter().map(|claim| &claim.set).find(|set| {
+                !set.members.is_subset(&new.replicas)
+                    && set.members.intersection(&new.replicas).count() < usize::from(set.need)
+            });
+            if let Some(set) = starved {
+                errors.add(format!(
+                    "spec.replicas: no member of the sync set ({}) would remain; add the new replica first and wait until it has joined",
+                    names(&set.members)
+                ));
+            }
+        }
+        phase => errors.add(format!(
+            "spec.replicas: the unit is {phase}, so a replica may hold the only copy of a commit; remove it once the unit is serving"
+        )),
     }
 }
 
@@ -378,6 +416,22 @@ mod tests {
         );
         let moved_away = change(|s| s.replicas.retain(|dc| dc.as_str() != "a"));
         assert_eq!(moved_away.len(), 2, "{moved_away:?}");
+    }
+
+    #[test]
+    fn a_replica_that_commits_depend_on_cannot_be_removed() {
+        let remove_c = |phase: Phase, sync_set: &[&str]| {
+            let (mut records, name) = (fixture::records(), UnitId::new("unit-1").unwrap());
+            let record = records.units.get_mut(&name).unwrap();
+            record.status.phase = phase;
+            record.status.claims[0].set.members = sync_set.iter().map(|dc| fixture::dc(dc)).collect();
+            let mut spec = record.spec.clone();
+            spec.replicas.remove(&fixture::dc("c"));
+            unit(&records, &name, &spec)
+        };
+        assert_eq!(remove_c(Phase::Serving, &["b", "c"]), Vec::<String>::new());
+        one_mistake(&remove_c(Phase::Serving, &["c"]), "spec.replicas: no member of the sync set");
+        one_mistake(&remove_c(Phase::Electing, &["b", "c"]), "spec.replicas: the unit is electing");
     }
 
     #[test]

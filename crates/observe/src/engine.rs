@@ -31,6 +31,16 @@ pub(crate) struct Program {
     pub(crate) package: &'static str,
 }
 
+impl Program {
+    /// The executable: a copy beside our own takes precedence over the distribution's.
+    fn locate(&self) -> PathBuf {
+        let installed = Path::new(self.path);
+        let bundled = std::env::current_exe().ok().zip(installed.file_name());
+        let bundled = bundled.map(|(own, name)| own.with_file_name(name)).filter(|path| path.exists());
+        bundled.unwrap_or_else(|| installed.to_owned())
+    }
+}
+
 /// A way to ask a server.
 #[derive(Debug, Clone)]
 pub(crate) struct Asking {
@@ -66,7 +76,7 @@ impl Engine {
 
     /// Has it run with these arguments, and work by that configuration.
     pub(crate) async fn apply(&mut self, args: Vec<String>, config: &Value) {
-        if !Path::new(self.program.path).exists() {
+        if !self.program.locate().exists() {
             if !self.missing {
                 let Program { path, keeps, package, .. } = self.program;
                 tracing::error!("there is no {path}, so {keeps}: apt-get install {package}");
@@ -121,7 +131,7 @@ impl Engine {
         ];
         Spec {
             name: name.to_owned(),
-            program: self.program.path.into(),
+            program: self.program.locate(),
             args: common.into_iter().chain(args.iter().cloned()).collect(),
             // Which data center it is of, it inherits.
             env: [("GOGC", GARBAGE_PERCENT), ("GOMAXPROCS", THREADS)]

@@ -76,6 +76,7 @@ impl ToSchema for AddressRange {}
 
 /// What is wanted of the names of an application.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 pub struct DnsSpec {
     /// The zone the sites answer for, without a dot at the end: `bank.example`.
     pub zone: String,

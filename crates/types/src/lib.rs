@@ -20,6 +20,7 @@ pub mod position;
 pub mod readiness;
 pub mod report;
 pub mod resource;
+pub mod spelling;
 pub mod unit;
 
 pub use error::{Code, Problem};

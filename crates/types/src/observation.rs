@@ -12,6 +12,7 @@ pub const HEARTBEAT: &str = "heartbeat";
 
 /// Who is to know what a data center's observer knows.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 pub struct Observation {
     /// Where its figures go beside its own observer, if anywhere.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -33,6 +34,7 @@ pub struct Observation {
 
 /// A Prometheus or VictoriaMetrics that the bank runs for all it has.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 pub struct MetricsSpec {
     /// URL that takes samples by Prometheus' remote write.
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -47,6 +49,7 @@ pub struct MetricsSpec {
 
 /// A Loki that the bank runs for all it has.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 pub struct LogsSpec {
     /// URL below which its push API is.
     pub loki: String,
@@ -57,6 +60,7 @@ pub struct LogsSpec {
 
 /// A collector, Jaeger or Tempo that the bank runs for all it has.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 pub struct TracesSpec {
     /// URL below which it takes the OpenTelemetry protocol over HTTP, as JSON.
     pub otlp: String,
@@ -67,6 +71,7 @@ pub struct TracesSpec {
 
 /// The bank's mail server, which takes mail from the platform's hosts without a password.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 pub struct MailSpec {
     /// Host and port.
     pub server: String,
@@ -105,6 +110,7 @@ pub struct LinesWanted {
 /// What the customers of an application may expect, judged for each of its units over [`OBJECTIVE_DAYS`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
+#[serde(deny_unknown_fields)]
 pub struct Objectives {
     /// Requests that do not fail by our fault: answers with a status below 500.
     pub available: Share,

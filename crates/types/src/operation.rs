@@ -15,6 +15,7 @@ pub type Operation = Resource<OperationSpec, OperationStatus>;
 
 /// What is to be done.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 pub struct OperationSpec {
     /// The work.
     pub work: Work,

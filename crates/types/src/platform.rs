@@ -97,6 +97,7 @@ pub struct Empty {}
 
 /// What is wanted of a data center.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 pub struct DataCenterSpec {
     /// The region it lies in.
     pub region: RegionId,
@@ -104,8 +105,8 @@ pub struct DataCenterSpec {
     pub network: Network,
     /// Its gateway.
     pub gateway: GatewaySpec,
-    /// Who else is to know what its observer knows.
-    #[serde(flatten)]
+    /// External destinations of its metrics, logs, traces and alerts.
+    #[serde(default, rename = "telemetry")]
     pub observation: Observation,
 }
 
@@ -196,6 +197,7 @@ impl DataCenterSpec {
 
 /// What is wanted of a data center's gateway.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 pub struct GatewaySpec {
     /// Port for clients.
     pub port: u16,
@@ -215,6 +217,7 @@ pub type Application = Resource<ApplicationSpec, Empty>;
 
 /// What is wanted of an application.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 pub struct ApplicationSpec {
     /// Program to run. A bare name is looked up beside the `dujiang` binary, then in `PATH`.
     pub program: String,
@@ -245,6 +248,7 @@ pub struct ApplicationSpec {
 
 /// How the routing key is found in a request.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 pub struct RouteRule {
     /// Path prefix the rule is for, e.g. `/v1/accounts/`.
     pub prefix: String,
@@ -255,6 +259,7 @@ pub struct RouteRule {
 /// Where a routing key stands in a request, and of which form it is.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "in", rename_all = "lowercase")]
+#[serde(deny_unknown_fields)]
 pub enum KeySource {
     /// The path segment right after the prefix.
     Segment {

@@ -80,6 +80,7 @@ impl fmt::Display for Aspect {
 
 /// `POST /v1/examinations`: have a data center's agent look at what only it can see.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 pub struct ExaminationRequest {
     /// The unit.
     pub unit: UnitId,

@@ -41,6 +41,7 @@ pub enum Failover {
 
 /// What is wanted of a unit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 pub struct UnitSpec {
     /// The application whose database this is.
     pub application: AppId,

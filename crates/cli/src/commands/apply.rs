@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::io::Read as _;
 
+use dujiang_control::DryRun;
 use dujiang_types::Kind;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::client::{Client, Precondition};
-use crate::commands::get::kind;
+use crate::commands::get::{kind, list};
 use crate::context::Context;
 use crate::failure::Failure;
 use crate::output::{self, Format};
@@ -43,6 +45,7 @@ pub struct Args {
 
 /// What is read of a resource.
 #[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
 struct Given {
     kind: String,
     name: String,
@@ -51,6 +54,8 @@ struct Given {
     #[serde(default)]
     revision: u64,
     spec: Value,
+    #[serde(default, rename = "status")]
+    _status: IgnoredAny,
 }
 
 /// What is written of a resource.
@@ -68,6 +73,10 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let wanted = read(args)?;
     let client = Client::of(context)?;
     let written = context.block_on(async {
+        if wanted.len() > 1 {
+            let writes = wanted.iter().map(|(kind, given)| (*kind, given.name.as_str(), &given.spec));
+            validate_all(&live_resources(&client).await?, writes)?;
+        }
         let mut written = Vec::new();
         for (kind, given) in wanted {
             let precondition = (given.revision > 0).then_some(Precondition::Revision(given.revision));
@@ -82,6 +91,30 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Ok(written)
     })?;
     if args.output == Format::Json { output::json(&written) } else { Ok(()) }
+}
+
+/// Lists all data centers, applications and units.
+pub async fn live_resources(client: &Client) -> Result<Vec<Value>, Failure> {
+    let mut live = Vec::new();
+    for kind in [Kind::DataCenter, Kind::Application, Kind::Unit] {
+        live.extend(list(client, kind).await?);
+    }
+    Ok(live)
+}
+
+/// Checks that `writes` (kind, name, spec), applied in order to the `live` resources, would all pass validation.
+pub fn validate_all<'a>(
+    live: &[Value],
+    writes: impl IntoIterator<Item = (Kind, &'a str, &'a Value)>,
+) -> Result<(), Failure> {
+    let mut dry_run =
+        DryRun::new(live).map_err(|e| Failure::because("cannot decode the live resources", &e))?;
+    writes.into_iter().try_for_each(|(kind, name, spec)| {
+        dry_run.put(kind, name, spec).map_err(|errors| {
+            Failure::usage(format!("{} is invalid: {errors}", kind.key(name)))
+                .hint("correct the file and try again; no resource was changed")
+        })
+    })
 }
 
 fn read(args: &Args) -> Result<Vec<(Kind, Given)>, Failure> {
@@ -102,6 +135,7 @@ fn read(args: &Args) -> Result<Vec<(Kind, Given)>, Failure> {
                 labels: None,
                 revision: 0,
                 spec: value,
+                _status: IgnoredAny,
             },
             _ => Given::deserialize(value).map_err(|e| {
                 wrong(e.to_string())

@@ -20,6 +20,9 @@ use crate::supervisor::{self, Options, Outcome};
 Waits until every unit serves, makes a first payment, says where everything is and shows a live status. Ctrl-C
 stops everything in order and leaves the data; the next `up` resumes with it, also after a crash or a kill.
 
+Only the fields that changed in the manifest since the last `up` are applied, and each is printed. Changes made with
+`dujiang apply` or in the console are kept.
+
 Examples:
   dujiang up -f examples/two-regions.yaml
   dujiang up -f examples/two-regions.yaml --detach && dujiang status

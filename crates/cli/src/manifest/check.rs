@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use dujiang_types::ids::SLOT_COUNT;
 use dujiang_types::observation::Observation;
 use dujiang_types::platform::{DataCenterSpec, GatewaySpec};
+use dujiang_types::spelling::nearest;
 use dujiang_types::unit::Durability;
 use dujiang_types::{AppId, DcId, RegionId, UnitId};
 use nix::unistd::{AccessFlags, access};
@@ -15,7 +16,7 @@ use nix::unistd::{AccessFlags, access};
 use super::MEMBERS_MIN;
 use super::draft::{ApplicationDraft, Draft, RouteDraft, StoreKind, UnitDraft, WitnessDraft};
 use super::fields::At;
-use super::mistake::{Mistakes, nearest};
+use super::mistake::Mistakes;
 use super::tree::Place;
 
 /// Names of applications that are taken: by PostgreSQL as database, role or word of `pg_hba.conf`, or by us.

@@ -6,7 +6,9 @@ use std::ops::RangeInclusive;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use super::mistake::{Mistakes, nearest};
+use dujiang_types::spelling::nearest;
+
+use super::mistake::Mistakes;
 use super::tree::{Key, Node, Place, Value};
 
 /// A value that was read, and where it stands.

@@ -1,7 +1,5 @@
 //! The first one who can sign in to the workbench: made once, by whoever starts the platform.
 
-use std::collections::BTreeSet;
-
 use dujiang_access::Role;
 use dujiang_control::{User, UserIntent, UserList};
 use serde::{Deserialize, Serialize};
@@ -27,15 +25,16 @@ impl std::fmt::Debug for FirstUser {
     }
 }
 
-/// Makes an administrator if nobody can sign in yet.
-pub async fn make(client: &Client) -> Result<Option<FirstUser>, Failure> {
+/// Creates the first user if there is none: only an administrator in production, and with every role elsewhere.
+pub async fn make(client: &Client, production: bool) -> Result<Option<FirstUser>, Failure> {
     let users: UserList = client.get("/v1/users").await?;
     if !users.items.is_empty() {
         return Ok(None);
     }
+    let roles: &[Role] = if production { &[Role::Administrator] } else { &Role::ALL };
     let intent = UserIntent {
         display: "Administrator".to_owned(),
-        roles: BTreeSet::from([Role::Administrator.into()]),
+        roles: roles.iter().map(|&role| role.into()).collect(),
         disabled: false,
         service: false,
     };

@@ -17,7 +17,9 @@ use crate::commands::version::VERSION;
 use crate::failure::Failure;
 
 /// Layout of the folder; raised when an older binary could no longer work with it.
-const FORMAT: u32 = 2;
+const FORMAT: u32 = 3;
+/// The oldest format whose databases have the commit-time durability check and caller-scoped idempotency keys.
+const FORMAT_DATABASES_MIN: u32 = 3;
 /// The first one whose members of etcd talk to each other over TLS. A member remembers the others by their URLs, so
 /// those of an older folder would not find each other any more.
 const FORMAT_SECURED_MEMBERS: u32 = 2;
@@ -134,6 +136,11 @@ impl Folder {
         !self.members().is_empty()
     }
 
+    fn has_databases(&self) -> bool {
+        fs::read_dir(self.path.join("dc"))
+            .is_ok_and(|mut dcs| dcs.any(|dc| dc.is_ok_and(|dc| dc.path().join("units").exists())))
+    }
+
     fn control_sites_path(&self) -> PathBuf {
         self.path.join("control-sites.json")
     }
@@ -240,6 +247,7 @@ impl Folder {
     /// format.
     pub fn take_over(&self) -> Result<(), Failure> {
         let marker = self.marker()?.ok_or_else(|| self.foreign())?;
+        self.check_database_format(&marker)?;
         if marker.format < FORMAT_SECURED_MEMBERS && self.has_etcd() {
             let (path, version) = (self.path.display(), &marker.version);
             return Err(Failure::failed(format!(
@@ -255,7 +263,19 @@ impl Folder {
 
     /// Says so in the folder: from now on an older version refuses it.
     pub fn is_of_this_format(&self) -> Result<(), Failure> {
+        self.check_database_format(&self.marker()?.ok_or_else(|| self.foreign())?)?;
         self.mark()
+    }
+
+    fn check_database_format(&self, marker: &Marker) -> Result<(), Failure> {
+        if marker.format >= FORMAT_DATABASES_MIN || !self.has_databases() {
+            return Ok(());
+        }
+        let (path, format) = (self.path.display(), marker.format);
+        Err(Failure::failed(format!(
+            "the data in {path} has format {format}; this build needs format {FORMAT}"
+        ))
+        .hint("run it with the build that created it, or start a new platform with --data DIR"))
     }
 
     fn marker_path(&self) -> PathBuf {
@@ -297,14 +317,12 @@ impl Folder {
         if path.exists() {
             return Ok(());
         }
-        let databases = fs::read_dir(self.path.join("dc"))
-            .is_ok_and(|mut dcs| dcs.any(|dc| dc.is_ok_and(|dc| dc.path().join("units").exists())));
-        if databases {
+        if self.has_databases() {
             return Err(Failure::failed(format!(
                 "{} is missing, and there are databases whose passwords come from it",
                 path.display()
             ))
-            .hint("restore it from a backup; or, if the data may go, `dujiang down --purge`"));
+            .hint("restore the file from a backup, or copy it from another host of this platform"));
         }
         let mut bytes = [0; SECRET_BYTES];
         let random = File::open("/dev/urandom").and_then(|mut file| file.read_exact(&mut bytes));
@@ -472,6 +490,16 @@ mod tests {
         // A restore has made them anew.
         folder.is_of_this_format().unwrap();
         folder.take_over().unwrap();
+    }
+
+    #[test]
+    fn databases_of_an_older_format_are_rejected() {
+        let (_dir, path) = scratch();
+        let folder = Folder::prepare(&path).unwrap();
+        let older = Marker { format: 2, ..folder.marker().unwrap().unwrap() };
+        files::write_json(&folder.marker_path(), &older).unwrap();
+        fs::create_dir_all(path.join("dc/chengdu-1/units/unit-1")).unwrap();
+        assert!(folder.take_over().unwrap_err().message().contains("has format 2"));
     }
 
     #[test]

@@ -5,6 +5,7 @@ pub mod drills;
 pub mod first_user;
 pub mod folder;
 pub mod identities;
+pub mod merge;
 pub mod payment;
 pub mod ports;
 pub mod processes;
@@ -238,8 +239,8 @@ impl Supervisor {
         self.folder.set_provider(self.manifest.provider.as_ref())?;
         self.folder.set_access(&self.manifest.access)?;
         self.start_control(reporter).await?;
-        reporter.say("putting what the manifest says");
-        readiness::apply(&self.client, &self.manifest).await?;
+        reporter.say("applying the manifest");
+        let effective = merge::apply(&self.client, &self.manifest, self.folder.path(), reporter).await?;
         self.write_manifest(text)?;
         if matches!(self.manifest.control, ControlPlane::One(_)) {
             self.start_agents().await;
@@ -262,7 +263,7 @@ impl Supervisor {
             }
         };
         let serve = async {
-            match self.wait_until_serving(reporter).await {
+            match self.wait_until_serving(&effective, reporter).await {
                 Ok(()) => reporter.serving(&self.pay(began).await),
                 Err(missing) => reporter.not_serving(&missing),
             }
@@ -335,13 +336,11 @@ impl Supervisor {
     }
 
     /// What is still missing, if it takes too long.
-    async fn wait_until_serving(&self, reporter: &Reporter) -> Result<(), String> {
+    async fn wait_until_serving(&self, manifest: &Manifest, reporter: &Reporter) -> Result<(), String> {
         let deadline = Instant::now() + SERVE_MAX;
         loop {
             let missing = match self.client.get::<Status>("/v1/status").await {
-                Ok(status) => {
-                    readiness::missing(&self.manifest, &status, |dc| self.folder.power_off(dc).exists())
-                }
+                Ok(status) => readiness::missing(manifest, &status, |dc| self.folder.power_off(dc).exists()),
                 Err(failure) => Some(failure.message().to_owned()),
             };
             let Some(missing) = missing else { return Ok(()) };
@@ -375,10 +374,11 @@ impl Supervisor {
                 (None, Some(failure.message().to_owned()))
             }
         };
-        let first_user = first_user::make(&self.client).await.unwrap_or_else(|failure| {
-            tracing::error!(why = failure.message(), "nobody can sign in to the workbench yet");
-            None
-        });
+        let first_user =
+            first_user::make(&self.client, self.manifest.access.production).await.unwrap_or_else(|failure| {
+                tracing::error!(why = failure.message(), "nobody can sign in to the workbench yet");
+                None
+            });
         tracing::info!(serving_ms, paid = payment.is_some(), "the platform serves");
         Summary {
             platform: self.manifest.platform.to_string(),

@@ -1,44 +1,16 @@
-//! From nothing to serving: resources are put, and everything that has to be ready is waited for.
+//! Readiness of a starting platform.
 
 use std::time::Duration;
 
 use dujiang_control::Status;
 use dujiang_types::unit::Phase;
-use dujiang_types::{DcId, Kind, UnitId};
-use serde::Serialize;
+use dujiang_types::{DcId, UnitId};
 
-use crate::client::Client;
-use crate::commands::apply::Intent;
-use crate::failure::Failure;
 use crate::manifest::Manifest;
 use crate::view::join;
 
 /// Between two looks while something is starting.
 pub const LOOK_EVERY: Duration = Duration::from_millis(100);
-
-/// Makes the control plane want what the manifest says. Idempotent.
-pub async fn apply(client: &Client, manifest: &Manifest) -> Result<(), Failure> {
-    // Each kind refers to the ones before it.
-    for (name, spec) in &manifest.data_centers {
-        put(client, Kind::DataCenter, name.as_str(), spec).await?;
-    }
-    for (name, spec) in &manifest.applications {
-        put(client, Kind::Application, name.as_str(), spec).await?;
-    }
-    for (name, spec) in &manifest.units {
-        put(client, Kind::Unit, name.as_str(), spec).await?;
-    }
-    Ok(())
-}
-
-async fn put(client: &Client, kind: Kind, name: &str, spec: &impl Serialize) -> Result<(), Failure> {
-    let intent = Intent { labels: None, spec };
-    client.put(kind, name, &intent, None).await.map(drop).map_err(|failure| {
-        let why = failure.message();
-        Failure::usage(format!("{} is not accepted: {why}", kind.key(name)))
-            .hint("what exists already can only be changed within limits: see the message, or start from empty data (`dujiang down --purge`)")
-    })
-}
 
 /// What is not ready yet, in one sentence; `None` if everything of the manifest serves.
 pub fn missing(manifest: &Manifest, status: &Status, is_off: impl Fn(&DcId) -> bool) -> Option<String> {

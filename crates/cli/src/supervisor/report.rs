@@ -54,6 +54,8 @@ pub struct Summary {
 pub enum Message {
     /// What is being waited for.
     Say(String),
+    /// A line that stays on the terminal.
+    Note(String),
     /// It serves.
     Serving(Box<Summary>),
     /// It does not serve in time, but goes on trying.
@@ -97,6 +99,15 @@ impl Reporter {
                 progress.say(what);
             }
             Self::Pipe => send(&Message::Say(what.to_owned())),
+        }
+    }
+
+    /// Prints a line to stderr that later progress messages do not overwrite.
+    pub fn note(&self, line: &str) {
+        self.quiet();
+        match self {
+            Self::Person { .. } => eprintln!("{line}"),
+            Self::Pipe => send(&Message::Note(line.to_owned())),
         }
     }
 
@@ -182,6 +193,10 @@ pub fn follow(pipe: impl BufRead, log: &std::path::Path) -> Result<Option<Summar
         let Ok(line) = line else { break };
         match serde_json::from_str(&line) {
             Ok(Message::Say(what)) => progress.say(what),
+            Ok(Message::Note(line)) => {
+                progress.clear();
+                eprintln!("{line}");
+            }
             Ok(Message::Serving(summary)) => return Ok(Some(*summary)),
             Ok(Message::NotServing(missing)) => {
                 return Err(Failure::failed(format!("it does not serve yet: {missing}")).hint(

@@ -183,3 +183,63 @@ async fn a_platform_outlives_its_supervisor_and_ends_in_order() {
     expect(&cluster, 0, &["down", "--purge", "--yes"]).await;
     assert!(!cluster.data().exists());
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn delete_apply_down_and_up_keep_data_changes_and_homes() {
+    let cluster = Cluster::start().await.unwrap();
+    let manifest = cluster.manifest().to_string_lossy().into_owned();
+    let original = fs::read_to_string(&manifest).unwrap();
+    let up = ["up", "--detach", "-f", &manifest];
+    let units = async || -> Vec<Value> {
+        serde_json::from_str(&expect(&cluster, 0, &["get", "units", "-o", "json"]).await).unwrap()
+    };
+    let apply = async |code: i32, units: &[Value]| {
+        let file = cluster.data().with_file_name("units.json");
+        fs::write(&file, serde_json::to_vec(units).unwrap()).unwrap();
+        expect(&cluster, code, &["apply", "-f", &file.to_string_lossy()]).await
+    };
+
+    let output = expect(&cluster, 3, &["delete", "unit", "unit-3"]).await;
+    assert!(output.contains("holds the data of slots 10923-16383"), "{output}");
+
+    // An unknown field rejects the whole file, including the valid resources before it.
+    let mut edited = units().await;
+    edited[0]["revision"] = 0.into();
+    edited[0]["spec"]["buffers_mb"] = 48.into();
+    edited[1]["spec"]["failovr"] = "strict".into();
+    for file in [&edited[..2], &edited[1..2]] {
+        let output = apply(2, file).await;
+        assert!(output.contains("spec.failovr") && output.contains("did you mean `failover`?"), "{output}");
+    }
+    assert_eq!(units().await[0]["spec"]["buffers_mb"], 64);
+    apply(0, &edited[..1]).await;
+    expect(&cluster, 0, &["move", "unit-1", "--to", DATA_CENTERS[1]]).await;
+    cluster.whole().await.unwrap();
+    cluster.down().await.unwrap();
+
+    let changed = original.replace("port: 5402", "port: 5402\n    buffers_mb: 32");
+    fs::write(&manifest, changed.replace("port: 5403", "port: 5404")).unwrap();
+    let output = expect(&cluster, 2, &up).await;
+    assert!(output.contains("spec.port: cannot change") && !output.contains("purge"), "{output}");
+
+    // The home of unit-3 starts only after the other replicas are ready to replace it.
+    let powered_off = cluster.data().join("run/power-off").join(DATA_CENTERS[2]);
+    fs::write(&powered_off, "").unwrap();
+    fs::write(&manifest, changed).unwrap();
+    let start_late = async {
+        while !text(&cluster.try_dujiang(&["status", "-o", "json"]).await.unwrap())
+            .contains("waiting for its home guiyang-1")
+        {
+            sleep(Duration::from_millis(200)).await;
+        }
+        fs::remove_file(&powered_off).unwrap();
+    };
+    let (output, waited) = tokio::join!(expect(&cluster, 0, &up), timeout(PATIENCE, start_late));
+    waited.expect("the election waits for the home");
+    assert!(output.contains("changed units/unit-2 spec.buffers_mb: 64 -> 32"), "{output}");
+    assert!(output.contains("kept    units/unit-1 spec.buffers_mb: 48"), "{output}");
+    for (unit, (buffers_mb, home)) in units().await.iter().zip([(48, 1), (32, 1), (64, 2)]) {
+        assert_eq!(unit["spec"]["buffers_mb"], buffers_mb, "{unit}");
+        assert_eq!(unit["status"]["home"], DATA_CENTERS[home], "{unit}");
+    }
+}

@@ -32,6 +32,7 @@ const LABEL_LEN_MAX: usize = 100;
 
 /// Asks for a token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 pub struct AccessTokenRequest {
     /// What it is for.
     #[serde(default)]

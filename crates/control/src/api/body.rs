@@ -11,6 +11,7 @@ use serde::de::DeserializeOwned;
 
 use super::undecided::Asking;
 use crate::error::{ApiError, ApiResult};
+use crate::validate;
 
 /// Largest body. A resource has some 10 KiB, an agent's report of a hundred units some 100 KiB.
 pub(crate) const BODY_BYTES_MAX: usize = 1024 * 1024;
@@ -27,11 +28,8 @@ impl RawJson {
     /// Reads it as a `T`; the error says which field is wrong and how.
     pub(crate) fn parse<T: DeserializeOwned>(&self) -> ApiResult<T> {
         let mut json = serde_json::Deserializer::from_slice(&self.0);
-        let value = serde_path_to_error::deserialize(&mut json).map_err(|error| {
-            let path = error.path().to_string();
-            let place = if path == "." { String::new() } else { format!("{path}: ") };
-            ApiError::invalid(format!("{place}{}", error.into_inner()))
-        })?;
+        let value = serde_path_to_error::deserialize(&mut json)
+            .map_err(|error| ApiError::invalid(validate::describe(&error)))?;
         json.end().map_err(|error| ApiError::invalid(format!("after the document: {error}")))?;
         Ok(value)
     }

@@ -9,7 +9,7 @@ use dujiang_store::{Entry, Saved, Txn, TxnOutcome, resources};
 use dujiang_types::ids::NameError;
 use dujiang_types::operation::{Operation, OperationReply, OperationSpec, OperationStatus, Work};
 use dujiang_types::platform::{ApplicationSpec, DataCenterSpec, Empty};
-use dujiang_types::unit::{UnitSpec, UnitStatus};
+use dujiang_types::unit::{Phase, Unit, UnitSpec, UnitStatus};
 use dujiang_types::{AppId, Code, DcId, Kind, Problem, Resource, Revision, UnitId};
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
@@ -78,6 +78,7 @@ pub(super) enum AnySpec {
 
 /// What is written of a resource: its intent. The rest is not the client's to say.
 #[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 pub(super) struct Intent<S> {
     /// Free key/value pairs to select by. Left out, they stay as they are.
     #[serde(default)]
@@ -258,6 +259,16 @@ fn in_use(records: &Records, kind: Kind, entry: &Entry) -> ApiResult<Option<Stri
         Kind::DataCenter => DcId::new(name).map(|id| validate::users_of(records, &id)).unwrap_or_default(),
         Kind::Application => AppId::new(name).map(|id| validate::units_of(records, &id)).unwrap_or_default(),
         Kind::Unit => {
+            // Gateways forward nothing to a forming unit, and no transition leads back to that phase.
+            let unit: Unit = resources::decode(entry)?;
+            if unit.status.phase != Phase::Forming {
+                let slots: Vec<_> = unit.spec.slots.iter().map(ToString::to_string).collect();
+                return Ok(Some(format!(
+                    "{name} cannot be deleted: it holds the data of slots {}, and a slot changes owner only together \
+                     with its data; to vacate a data center, move the unit and change spec.replicas",
+                    slots.join(", ")
+                )));
+            }
             let operations = records.operations.values();
             let at_work = operations
                 .filter(|operation| operation.spec.work.unit().is_some_and(|unit| unit.as_str() == name));

@@ -35,6 +35,7 @@ const ID_LEN: usize = 12;
 
 /// Asks for a token.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 pub struct TokenRequest {
     /// The data center whose agent it makes.
     pub dc: DcId,

@@ -41,6 +41,7 @@ const HALVES: &str = "halves/";
 /// approves for single data centers does not count, because most of this is in none.
 pub(super) async fn needed(app: &App, caller: &Caller) -> ApiResult<bool> {
     let listing = app.shared.store().list(people::PREFIX).await?;
+    let production = app.shared.policies.spec().production;
     let (mut ask, mut approve) = (BTreeSet::from([&*caller.name]), BTreeSet::new());
     for entry in &listing.entries {
         let name = &entry.key[people::PREFIX.len()..];
@@ -48,7 +49,9 @@ pub(super) async fn needed(app: &App, caller: &Caller) -> ApiResult<bool> {
         if user.has_come() && user.roles.contains(&Grant::from(Role::Administrator)) {
             ask.insert(name);
         }
-        if user.has_come() && user.roles.contains(&Grant::from(Role::Approver)) {
+        // Outside production the first user has every role, and must still be able to work alone.
+        let is_owner = !production && Role::ALL.iter().all(|role| user.roles.contains(&Grant::from(*role)));
+        if user.has_come() && user.roles.contains(&Grant::from(Role::Approver)) && !is_owner {
             approve.insert(name);
         }
     }

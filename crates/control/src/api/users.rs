@@ -34,6 +34,7 @@ const OF_PLATFORM: &str = "supervisor";
 
 /// What is wanted of a user.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 pub struct UserIntent {
     /// The name people read.
     #[serde(default)]

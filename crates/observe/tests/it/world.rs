@@ -86,8 +86,8 @@ impl World {
         let record = |(name, site)| {
             json!({"kind": "datacenters", "name": name, "status": {}, "spec":
                 {"region": "r", "network": network(site), "gateway": {"port": 8080, "threads": 1}, 
-                    "alerts": {"critical": url, "warning": "mailto:li@bank.example", "heartbeat": url},
-                    "mail": {"server": post_office, "from": "dujiang@bank.example", "plain": true}}})
+                    "telemetry": {"alerts": {"critical": url, "warning": "mailto:li@bank.example", "heartbeat": url},
+                    "mail": {"server": post_office, "from": "dujiang@bank.example", "plain": true}}}})
         };
         let records: Vec<Value> = names.map(record).collect();
         let mut sites = Vec::new();
@@ -139,7 +139,7 @@ impl World {
         let mut known: Value = serde_json::from_str(&std::fs::read_to_string(&path).unwrap()).unwrap();
         let records = known["data_centers"].as_array_mut().unwrap();
         let record = records.iter_mut().find(|record| record["name"] == dc.as_str()).unwrap();
-        record["spec"]["metrics"] = metrics.clone();
+        record["spec"]["telemetry"]["metrics"] = metrics.clone();
         // Whole at once: it is read all the time.
         let new = path.with_extension("new");
         std::fs::write(&new, known.to_string()).unwrap();

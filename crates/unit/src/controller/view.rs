@@ -105,7 +105,9 @@ impl Memory {
             self.home_stopped_in_order = sealed.is_some();
         }
         let streaming = view.home_standbys().map(streaming_of).unwrap_or_default();
-        for dc in &view.unit.spec.replicas {
+        // A replica that was removed from the spec has to leave the sync set too.
+        let members = status.wanted_set().into_iter().flat_map(|set| &set.members);
+        for dc in view.unit.spec.replicas.iter().chain(members) {
             if streaming.contains(dc) {
                 self.not_streaming_since_ms.remove(dc);
             } else {

@@ -424,6 +424,16 @@ fn a_home_that_was_stopped_in_order_wins_its_own_election() {
 }
 
 #[test]
+fn a_replica_removed_from_the_spec_leaves_the_sync_set() {
+    let mut bench = Bench::serving();
+    bench.unit.spec.replicas.remove(&dc("b"));
+    bench.hears("a", primary(1, &set(&["b", "c"], 1), &["c"]));
+    bench.keeps("serving");
+    bench.passes(bench.timing.member_lost_ms + 1, &[]);
+    assert_eq!(bench.changes(&Phase::Serving).status.wanted_set(), Some(&set(&["c"], 1)));
+}
+
+#[test]
 fn the_record_is_relaxed_before_and_tightened_after() {
     let mut bench = Bench::serving();
     bench.unit.status.claims = vec![claim(1, "a", &["b"])];
