@@ -170,3 +170,15 @@ fn rust_files(folder: &Path, files: &mut Vec<PathBuf>) {
         }
     }
 }
+
+/// Each test binary is compiled and linked separately, with all of its crate's dependencies.
+#[test]
+fn a_crate_has_at_most_one_integration_test_binary() {
+    let args = ["metadata", "--format-version", "1", "--no-deps"];
+    let metadata: Value = serde_json::from_str(&run(Command::new(env!("CARGO")).args(args))).unwrap();
+    for package in metadata["packages"].as_array().unwrap() {
+        let targets = package["targets"].as_array().unwrap();
+        let tests = targets.iter().filter(|target| target["kind"][0] == "test").count();
+        assert!(tests <= 1, "{} has {tests}; make them modules of tests/it/main.rs", package["name"]);
+    }
+}
