@@ -23,6 +23,7 @@ pub fn platform_issuer(platform: &PlatformId) -> String {
 
 /// The external OIDC provider that issues an application's access tokens in place of the platform.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
 pub struct AuthSpec {
     /// Issuer URL, exactly as in the `iss` claim. The signing keys are found by OIDC discovery.
     pub issuer: String,

@@ -20,6 +20,8 @@ pub struct ReplicaHealth {
     pub timeline: u32,
     /// WAL replay; `None` unless the replica is a standby that responds.
     pub replay: Option<Replay>,
+    /// Whether the agent is shutting down, or has just started the replica and it has not replicated yet.
+    pub restarting: bool,
     /// Rebuilds completed in the last hour.
     pub recent_rebuilds: usize,
     /// The files set aside by the last rebuild.

@@ -22,6 +22,7 @@ pub mod leadership;
 pub mod lease;
 pub mod readiness;
 pub mod rebuild;
+pub mod restart;
 pub mod safety;
 pub mod timing;
 

@@ -10,6 +10,7 @@ use dujiang_types::{DcId, Epoch, Revision, UnitId};
 use dujiang_unit::Timing;
 use dujiang_unit::agent::{self, AgentView, Local, Process};
 use dujiang_unit::lease::{Held, Promises};
+use dujiang_unit::restart::RestartState;
 use jiff::{SignedDuration, Timestamp};
 use tokio::sync::mpsc;
 
@@ -34,6 +35,7 @@ pub(super) struct Handle {
     epoch_before: Option<Epoch>,
     seen: Mutex<Seen>,
     promises: Mutex<Promises>,
+    restart: Mutex<RestartState>,
     grants: mpsc::Sender<Held>,
     /// Once it could be opened; it is the task's.
     replica: OnceLock<Weak<Replica>>,
@@ -72,7 +74,21 @@ impl Handle {
             )
             .ok();
         let replica = OnceLock::new();
-        (Self { dc, unit, settings, timing, epoch_before, seen, promises, grants, replica }, granted)
+        (
+            Self {
+                dc,
+                unit,
+                settings,
+                timing,
+                epoch_before,
+                seen,
+                promises,
+                restart: Mutex::default(),
+                grants,
+                replica,
+            },
+            granted,
+        )
     }
 
     /// Tells where to ask the database for its figures.
@@ -84,6 +100,11 @@ impl Handle {
     /// The replica, if its folder could be opened.
     pub(super) fn replica(&self) -> Option<Arc<Replica>> {
         self.replica.get()?.upgrade()
+    }
+
+    /// Locks the replica's restart state.
+    pub(super) fn restart(&self) -> MutexGuard<'_, RestartState> {
+        lock(&self.restart)
     }
 
     /// Replaces the latest observation.
@@ -162,6 +183,7 @@ impl Handle {
         let promises = *lock(&self.promises);
         let seen = lock(&self.seen);
         let Some(mut local) = seen.local.clone() else { return look(None, &seen.why) };
+        local.health.restarting = self.restart().is_restarting(now_ms);
         if let Process::Primary { healthy, .. } = &mut local.process {
             *healthy = now_ms < seen.healthy_until_ms;
         }

@@ -33,6 +33,7 @@ use dujiang_types::report::InstanceReport;
 use dujiang_types::unit::Unit;
 use dujiang_types::{DcId, UnitId};
 use dujiang_unit::Timing;
+use dujiang_unit::restart::RestartState;
 use tokio::sync::{Notify, watch};
 use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep_until, timeout};
@@ -450,6 +451,9 @@ impl Agent {
     /// Clients first, then the databases, so that nobody meets a database that is going.
     async fn shut_down(&mut self, stop: &watch::Sender<bool>) {
         tracing::info!("shutting the data center down");
+        for handle in self.shared.handles().values() {
+            *handle.restart() = RestartState::ShuttingDown;
+        }
         self.shared.examiner.close().await;
         self.instances.stop().await;
         self.shared.show(BTreeMap::new());

@@ -93,6 +93,7 @@ impl Replica {
         let monitor = lock(&self.monitor);
         let damage = state.lost.or(missing.map(|name| format!("{name} is missing")));
         ReplicaHealth {
+            restarting: false,
             damage: damage.or_else(|| monitor.detector.damage()).filter(|_| exists),
             remedy: None,
             timeline: monitor.detector.flushed().timeline,

@@ -264,7 +264,7 @@ impl Supervisor {
         };
         let serve = async {
             match self.wait_until_serving(&effective, reporter).await {
-                Ok(()) => reporter.serving(&self.pay(began).await),
+                Ok(()) => reporter.serving(&self.pay(&effective, began).await),
                 Err(missing) => reporter.not_serving(&missing),
             }
             self.show(reporter).await
@@ -356,15 +356,14 @@ impl Supervisor {
     }
 
     /// Makes the first payment and sums up where everything is.
-    async fn pay(&self, began: Instant) -> Summary {
+    async fn pay(&self, manifest: &Manifest, began: Instant) -> Summary {
         let ms = |since: Instant| u64::try_from(since.elapsed().as_millis()).unwrap_or(u64::MAX);
         let serving_ms = ms(began);
-        let gateways: Vec<(String, String)> = (self.manifest.data_centers.iter())
-            .map(|(dc, spec)| (dc.to_string(), spec.gateway_url()))
-            .collect();
-        let mut on = self.manifest.data_centers.iter().filter(|(dc, _)| !self.folder.power_off(dc).exists());
+        let gateways: Vec<(String, String)> =
+            (manifest.data_centers.iter()).map(|(dc, spec)| (dc.to_string(), spec.gateway_url())).collect();
+        let mut on = manifest.data_centers.iter().filter(|(dc, _)| !self.folder.power_off(dc).exists());
         let paid = match on.next() {
-            Some((_, spec)) => payment::first(&self.manifest, self.folder.path(), &spec.gateway_url()).await,
+            Some((_, spec)) => payment::first(manifest, self.folder.path(), &spec.gateway_url()).await,
             None => Ok(None),
         };
         let (payment, trouble) = match paid {
@@ -375,17 +374,17 @@ impl Supervisor {
             }
         };
         let first_user =
-            first_user::make(&self.client, self.manifest.access.production).await.unwrap_or_else(|failure| {
+            first_user::make(&self.client, manifest.access.production).await.unwrap_or_else(|failure| {
                 tracing::error!(why = failure.message(), "nobody can sign in to the workbench yet");
                 None
             });
         tracing::info!(serving_ms, paid = payment.is_some(), "the platform serves");
         Summary {
-            platform: self.manifest.platform.to_string(),
-            data_centers: self.manifest.data_centers.len(),
-            units: self.manifest.units.len(),
+            platform: manifest.platform.to_string(),
+            data_centers: manifest.data_centers.len(),
+            units: manifest.units.len(),
             control: self.client.servers().join(" "),
-            workbench: self.manifest.workbench_urls(),
+            workbench: manifest.workbench_urls(),
             first_user,
             gateways,
             data: self.folder.path().to_owned(),

@@ -226,6 +226,9 @@ pub(super) fn elect(view: &View, memory: &Memory) -> Decision {
         let (count, cause) = (memory.failed_promotions, &status.reason);
         return keep(format!("backing off for {backoff_ms} ms after {count} failed promotions: {cause}"));
     }
+    if found != *home && !detached.contains_key(home) && is_restarting(view) {
+        return keep(format!("the unit is restarting and waiting for its home {home}"));
+    }
     let position = detached[&found].position;
     let nothing_lost = match unverified::abandoned_by(view, &found) {
         Some(interval) => Rule::NothingLost.unknown(format!("{found} has WAL to {position}, but {interval}")),
@@ -241,6 +244,13 @@ pub(super) fn elect(view: &View, memory: &Memory) -> Decision {
     let mut rules = vec![one_home, nothing_lost];
     rules.extend(seen);
     promote(view, &found, reason, Proof::Complete, rules)
+}
+
+/// True if all other replicas are restarting (see [`crate::restart`]) and the home is not known to have lost its data.
+fn is_restarting(view: &View) -> bool {
+    let observed = |dc| view.fresh(dc).filter(|report| report.revision > Revision(0));
+    view.others().filter_map(observed).all(|report| report.health.restarting)
+        && !observed(&view.unit.status.home).is_some_and(is_unusable)
 }
 
 /// The winner among `candidates`. A damaged replica wins only if no undamaged one is proven complete.

@@ -242,6 +242,9 @@ impl Task {
 
     async fn run(mut self) {
         loop {
+            if self.looked {
+                self.handle.restart().observe(&self.local.process, boottime_ms());
+            }
             self.decide().await;
             self.publish();
             if self.is_over() {

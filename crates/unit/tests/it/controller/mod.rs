@@ -424,6 +424,20 @@ fn a_home_that_was_stopped_in_order_wins_its_own_election() {
 }
 
 #[test]
+fn a_silent_home_is_not_replaced_while_all_other_replicas_are_restarting() {
+    let mut bench = Bench::serving();
+    bench.passes(60_000, &["a"]);
+    bench.changes(&Phase::Electing);
+    let mut restarting = detached(2, None, at(2, 95));
+    restarting.health.restarting = true;
+    bench.hears("b", restarting.clone());
+    bench.hears("c", restarting);
+    bench.keeps("waiting for its home a");
+    bench.hears("c", detached(2, None, at(2, 95)));
+    bench.changes(&Phase::Promoting { from: dc("a") });
+}
+
+#[test]
 fn a_replica_removed_from_the_spec_leaves_the_sync_set() {
     let mut bench = Bench::serving();
     bench.unit.spec.replicas.remove(&dc("b"));
