@@ -19,6 +19,7 @@ use crate::exchange;
 use crate::input;
 use crate::ledger::{Accounts, CASH, Draft, Leg, PostingKind, PostingState};
 use crate::officers::Task;
+use crate::policy::Principal;
 use crate::recalls::{self, Recall};
 use crate::transfers::Accepted;
 
@@ -180,6 +181,7 @@ pub(crate) struct Reverse<'a> {
     pub(crate) posting: Uuid,
     pub(crate) text: &'a str,
     pub(crate) key: &'a str,
+    pub(crate) principal: &'a Principal,
 }
 
 impl Work for Reverse<'_> {
@@ -206,7 +208,8 @@ impl Work for Reverse<'_> {
                 let (mut accounts, _) = Accounts::lock(tx, &[payer], 0).await?;
                 let back = accounts.get(payer).and_then(|account| account.kept_minor(Act::ReversalIn));
                 back.map_err(Failure::Refused)?;
-                let asked = recalls::ask(tx, self.posting, receiver, self.text, self.key).await?;
+                let asked =
+                    recalls::ask(tx, self.principal, self.posting, receiver, self.text, self.key).await?;
                 return Outcome::json(asked.status(), &asked);
             }
             _ => {

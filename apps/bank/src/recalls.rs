@@ -14,6 +14,8 @@ use uuid::Uuid;
 use crate::accounts::{currency_of, number_of};
 use crate::engine::Receipt;
 use crate::ledger::{Accounts, Draft, IN_TRANSIT, Leg, PostingKind, PostingState, words};
+use crate::policy::Principal;
+use crate::policy::lookup::Delegation;
 use crate::suspense;
 
 /// The kind of the message.
@@ -62,11 +64,13 @@ struct Asked {
     /// The `transfer_out`.
     transfer: Uuid,
     text: String,
+    requester: Delegation,
 }
 
 /// Asks for a transfer that has arrived, whose row is locked.
 pub(crate) async fn ask(
     tx: &Transaction,
+    principal: &Principal,
     transfer: Uuid,
     to: AccountNumber,
     text: &str,
@@ -81,8 +85,9 @@ pub(crate) async fn ask(
     }
     let recall = Uuid::now_v7();
     tx.query(ASK, &[&recall, &transfer, &key]).await?;
-    let asked = serde_json::to_value(Asked { transfer, text: text.to_owned() })
-        .map_err(|error| Failure::internal(error.to_string()))?;
+    let asked =
+        serde_json::to_value(Asked { transfer, text: text.to_owned(), requester: Delegation::of(principal) })
+            .map_err(|error| Failure::internal(error.to_string()))?;
     tx.send(recall, &to.to_string(), RECALL, &asked).await?;
     Ok(Receipt { posting: recall, kind: PostingKind::Reversal, state: PostingState::InTransit })
 }
@@ -106,6 +111,10 @@ pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), F
     }
     let arrived: Uuid = row.try_get("posting")?;
     let account = number_of(row.try_get("account")?)?;
+    if !asked.requester.reaches(tx, account).await? {
+        let detail = "the payee belongs to another member; a channel of the centre can recall the transfer";
+        return Err(Failure::refused(Code::NotReversible, detail));
+    }
     let amount = Money::new(row.try_get("amount_minor")?, currency_of(&row)?);
     let (mut accounts, mut page) = Accounts::lock(tx, &[account], 2).await?;
     let debit = accounts.get(account).and_then(|account| account.reverse_out(amount.minor));

@@ -239,7 +239,7 @@ impl End<'_> {
     ) -> Result<Value, Failure> {
         let key = format!("order {}", self.order);
         let by = journal::By::Officer { maker, checker: Some(checker) };
-        let done = Box::pin(task.carry_out(tx, self.context, &key, Some(&maker.id)));
+        let done = Box::pin(task.carry_out(tx, self.context, self.principal, &key, Some(&maker.id)));
         answer(&journal::keep(tx, task, by, done).await?)
     }
 }

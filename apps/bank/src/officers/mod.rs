@@ -90,7 +90,7 @@ impl Work for Ordered<'_> {
         }
         if self.principal.kind() != PrincipalType::Officer {
             self.task.authorize(tx, self.principal).await?;
-            let done = Box::pin(self.task.carry_out(tx, self.context, self.key, None));
+            let done = Box::pin(self.task.carry_out(tx, self.context, self.principal, self.key, None));
             return journal::keep(tx, self.task, By::Client(self.principal), done).await;
         }
         let officer = registered(tx, self.principal, Mode::Write).await?;
@@ -105,7 +105,13 @@ impl Work for Ordered<'_> {
             }
             Decision::Allowed => {
                 let by = By::Officer { maker: &officer, checker: None };
-                let done = Box::pin(self.task.carry_out(tx, self.context, self.key, Some(&officer.id)));
+                let done = Box::pin(self.task.carry_out(
+                    tx,
+                    self.context,
+                    self.principal,
+                    self.key,
+                    Some(&officer.id),
+                ));
                 let outcome = journal::keep(tx, self.task, by, done).await?;
                 entry.keep(tx, None, Some(&outcome)).await?;
                 Ok(outcome)

@@ -28,6 +28,7 @@ use crate::lending::Lend;
 use crate::other_units::OtherUnits;
 use crate::parties::api::{DocumentRequest, RelationRequest};
 use crate::parties::{EndRelation, Relate, Show, TakeStep};
+use crate::policy::Principal;
 use crate::postings::Reverse;
 use crate::repayment::{Early, GiveUp, Pay};
 use crate::states::{Close, Lay, Lift, Take};
@@ -262,6 +263,7 @@ impl Task {
         &self,
         tx: &Transaction,
         context: &UnitContext,
+        principal: &Principal,
         key: &str,
         by: Option<&str>,
     ) -> Result<Outcome, Failure> {
@@ -293,7 +295,7 @@ impl Task {
                 customers::Put { customer, name, member: member.as_deref() }.run(tx).await
             }
             Self::Reversal { account, posting, text } => {
-                Reverse { account: *account, posting: *posting, text, key }.run(tx).await
+                Reverse { account: *account, posting: *posting, text, key, principal }.run(tx).await
             }
             Self::Block { account, scope, reason, note, amount, until } => {
                 let (account, scope, reason) = (*account, *scope, *reason);

@@ -4,6 +4,7 @@ use std::collections::{HashMap, HashSet};
 
 use dujiang_routing::AccountNumber;
 use dujiang_sdk::{Code, Failure, Problem, Transaction};
+use serde::{Deserialize, Serialize};
 
 use super::{Mode, Owner, Principal, PrincipalType, Resource};
 
@@ -72,6 +73,28 @@ pub(crate) async fn authorize(
             Err(Failure::refused(Code::AccountNotFound, format!("there is no account {account}")))
         }
         None => Ok(()),
+    }
+}
+
+/// The reach of an officer or a channel, sent with a message that debits an account in another unit.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Delegation {
+    group_wide: bool,
+    member: Option<String>,
+}
+
+impl Delegation {
+    pub(crate) fn of(principal: &Principal) -> Self {
+        Self {
+            group_wide: principal.is_group_wide(Mode::Write),
+            member: principal.member().map(str::to_owned),
+        }
+    }
+
+    /// Applies member isolation in the receiving unit, which alone knows the account's member.
+    pub(crate) async fn reaches(&self, tx: &Transaction, account: AccountNumber) -> Result<bool, Failure> {
+        Ok(self.group_wide
+            || owner(tx, Resource::Account(account)).await?.is_some_and(|owner| owner.member == self.member))
     }
 }
 

@@ -256,3 +256,22 @@ async fn idempotency_keys_are_scoped_to_the_caller() {
     }
     assert_eq!(world.balance(&b).await, 122);
 }
+
+#[tokio::test]
+async fn a_recall_from_another_unit_respects_member_isolation() {
+    let world = World::new(2).await;
+    let (payer, own) = (world.account(0, 100, 0).await, world.account(1, 0, 0).await);
+    let foreign = another(&world, &own, json!({"currency": "CNY", "member": "0002"})).await;
+    let token = tokens::token("channel", "0001", "branch");
+    for (payee, outcome, balance) in [(&foreign, "refused", 30), (&own, "done", 0)] {
+        let posting = world.transfer(&fresh_key(), &payer, payee, 30).await.text("posting");
+        world.await_state(&payer, &posting, "completed").await;
+        let path = at(&payer, &format!("/postings/{posting}"));
+        assert_eq!(world.post_as(&token, &format!("{path}/reversal"), json!({})).await.status, 202);
+        until(outcome, || async {
+            (world.get(&path).await.body["recall"]["state"] == outcome).then_some(())
+        })
+        .await;
+        assert_eq!(world.balance(payee).await, balance);
+    }
+}
