@@ -50,6 +50,16 @@ const walk = {
     await setPassword(administrator);
   },
 
+  async 'may move units and run drills outside production'() {
+    await page.getByRole('row', { name: /unit-1/ }).getByRole('link').click();
+    await heading('unit-1').waitFor();
+    await button('Move…').click({ trial: true });
+    await go('Data centers');
+    await page.getByRole('link', { name: 'guiyang-1' }).click();
+    await heading('guiyang-1').waitFor();
+    await button('Drill…').click({ trial: true });
+  },
+
   async 'and lets an operator, an approver and an auditor in'() {
     await go('Users');
     people.operator = await addUser('zhang', 'Operator');

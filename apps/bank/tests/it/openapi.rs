@@ -39,6 +39,7 @@ dictionaries.banks = {{ values = ["102651000015"] }}
 }
 
 #[tokio::test]
+#[ignore = "full: API fuzzing with Schemathesis"]
 async fn the_document_holds_and_nothing_made_up_from_it_is_a_defect() {
     let world = World::with_other_banks().await;
     let accounts = vec![world.account(0, 1_000_000, 0).await, world.account(0, 0, -1_000).await];

@@ -39,6 +39,7 @@ fn text(path: &Path) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn a_drill_leaves_evidence_that_somebody_else_can_check() {
     let cluster = Cluster::start().await.unwrap();
     cluster.whole().await.unwrap();
@@ -111,6 +112,7 @@ async fn a_drill_leaves_evidence_that_somebody_else_can_check() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn a_drill_in_production_begins_when_somebody_else_has_approved_it() {
     let cluster = Cluster::prepare().unwrap();
     let manifest = fs::read_to_string(cluster.manifest()).unwrap();
@@ -172,6 +174,7 @@ async fn a_drill_in_production_begins_when_somebody_else_has_approved_it() {
 
 /// What a drill broke is mended at once when it is told to stop, and no further step of the plan is begun.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn a_plan_that_is_stopped_leaves_nothing_broken() {
     let cluster = Cluster::start().await.unwrap();
     cluster.whole().await.unwrap();

@@ -89,6 +89,7 @@ async fn what_stands_in_the_way_is_named_before_anything_starts() {
 
 /// What a person sees who types `up` and later Ctrl-C.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn in_the_foreground_it_says_where_everything_is_and_ends_with_an_interrupt() {
     let cluster = Cluster::prepare().unwrap();
     let path = cluster.manifest().to_string_lossy().into_owned();
@@ -126,6 +127,7 @@ async fn in_the_foreground_it_says_where_everything_is_and_ends_with_an_interrup
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn a_platform_outlives_its_supervisor_and_ends_in_order() {
     let cluster = Cluster::start().await.unwrap();
     let path = cluster.manifest().to_string_lossy().into_owned();

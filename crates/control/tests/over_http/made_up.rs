@@ -141,6 +141,7 @@ async fn try_everything(plane: &Plane, folder: &Path, names: &[(&str, Value)]) -
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full: API fuzzing with Schemathesis"]
 async fn nothing_made_up_from_the_document_is_a_defect() {
     let mut plane = Plane::start().await;
     let folder = tempfile::tempdir().unwrap();

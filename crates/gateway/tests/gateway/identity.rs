@@ -89,13 +89,15 @@ async fn an_application_is_a_client_of_its_gateway_whatever_it_says_of_itself() 
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_request_goes_only_to_an_application_of_this_data_center() {
-    for who in ["dc/a/gateway", "dc/b/application/bank", "dc/a/agent"] {
+    // Concurrently, because the gateway holds each request until its deadline.
+    let cases = ["dc/a/gateway", "dc/b/application/bank", "dc/a/agent"].map(async |who| {
         let impostor = Instance::start_as(&authority().identity(who)).await;
         let world = World::start(table(1, &[impostor.address])).await;
         let answer = Raw::connect(world.clients()).await.ask(&get("/pay", &customer(true))).await;
         assert_eq!(answer.status, 503, "{who}: {}", answer.text());
         assert!(impostor.seen().is_empty(), "{who} was sent a request");
-    }
+    });
+    futures_util::future::join_all(cases).await;
     let other = TestAuthority::default();
     let impostor = Instance::start_as(&other.identity("dc/a/application/bank")).await;
     let world = World::start(table(1, &[impostor.address])).await;

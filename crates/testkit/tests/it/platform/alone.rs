@@ -76,6 +76,7 @@ async fn paid_beyond_leases(cluster: &Cluster, load: &Load, units: usize) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn payments_go_on_while_the_control_plane_stands_still() {
     let cluster = cluster().await;
     let load = cluster.load(RATE, Mix::default(), 10).await.unwrap();

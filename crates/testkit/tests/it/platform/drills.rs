@@ -68,6 +68,7 @@ async fn a_crashed_primary_loses_nothing_and_neither_does_a_lost_data_center() {
 /// The home writes what no standby gets, and dies. The others go on without it. When it returns it has a log that
 /// differs; it must keep it as evidence and join again.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn an_old_home_keeps_its_diverged_log_and_rejoins() {
     let cluster = cluster().await;
     let load = cluster.load(RATE, Mix::PAYMENTS, 3).await.unwrap();

@@ -50,6 +50,7 @@ async fn told(cluster: &Cluster, expression: &str) -> Labels {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn alerts_ask_for_what_is_told_and_fire() {
     let cluster = Cluster::prepare_witnessed().unwrap().up_ha().await.unwrap();
     let load = cluster.load(RATE, Mix::default(), 61).await.unwrap();

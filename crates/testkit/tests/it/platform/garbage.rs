@@ -117,6 +117,7 @@ async fn serves(ports: &[Port], credentials: &Credentials) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn garbage_is_refused_everywhere_and_nothing_is_lost() {
     let cluster = cluster().await;
     let load = cluster.load(RATE, Mix::default(), 9).await.unwrap();

@@ -60,6 +60,7 @@ async fn places(cluster: &Cluster) -> BTreeMap<UnitId, (DcId, Epoch)> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn losing_the_data_center_with_both_leaders_is_just_another_drill() {
     let cluster = cluster().await;
     let lost = both_leaders(&cluster).await;
@@ -100,6 +101,7 @@ async fn go_on(load: &Load) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn payments_go_on_without_any_control_plane_and_nothing_moves_when_it_returns() {
     let cluster = cluster().await;
     let before = places(&cluster).await;
@@ -145,6 +147,7 @@ async fn payments_go_on_without_any_control_plane_and_nothing_moves_when_it_retu
 
 /// Whichever process of the control plane fails, and however: another server decides, and no unit notices.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn a_part_of_the_control_plane_may_fail_in_any_way() {
     let cluster = cluster().await;
     let before = places(&cluster).await;

@@ -12,6 +12,7 @@ use dujiang_testkit::verify::Report;
 use super::{RATE, assert_clean, cluster};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn data_outlives_a_stop_and_a_kill() {
     let cluster = cluster().await;
     let load = cluster.load(RATE, Mix::default(), 1).await.unwrap();

@@ -34,6 +34,7 @@ async fn cluster(args: &[&str]) -> Cluster {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn clients_see_one_order_of_things_while_a_data_center_is_lost() {
     let cluster = cluster(&[]).await;
     let bank = cluster.load(RATE / 2, Mix::default(), 1).await.unwrap();
@@ -70,6 +71,7 @@ async fn clients_see_one_order_of_things_while_a_data_center_is_lost() {
 
 /// As a replica that lags would: who only reads is answered with what was there 1.5 s ago.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn stale_reads_planted_in_a_real_run_are_found() {
     let cluster = cluster(&["--plant", "stale-read"]).await;
     let lists = cluster.load_lists(RATE, 1).unwrap();

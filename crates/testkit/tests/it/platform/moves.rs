@@ -17,6 +17,7 @@ use super::{RATE, assert_clean, cluster, dc, unit};
 const ATTEMPTS_MAX: u32 = 10;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn moves_fail_no_request_and_survive_a_control_plane_killed_at_every_step() {
     let cluster = cluster().await;
     let platform = cluster.platform().unwrap();

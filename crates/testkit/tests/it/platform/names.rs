@@ -120,6 +120,7 @@ fn entered(cluster: &Cluster, between: (u64, u64)) -> BTreeSet<DcId> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn a_drained_site_fails_nobody_and_a_lost_one_is_left_out() {
     let cluster = cluster().await;
     for site in 0..3 {

@@ -42,6 +42,7 @@ fn database(cluster: &Cluster, number: usize) -> Vec<Process> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn readiness_is_found_out_by_trying_and_disturbs_nobody() {
     let cluster = cluster().await;
     let load = cluster.load(RATE, Mix::default(), 41).await.unwrap();

@@ -66,6 +66,7 @@ fn chengdu(
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn a_lost_region_is_gone_on_without_by_two_operators_and_its_losses_are_told() {
     let cluster = cluster().await;
     nearly_lose_chengdu(&cluster, 50).await;
@@ -142,6 +143,7 @@ async fn order(cluster: &Cluster, ask: &[&str], approver: &str) -> serde_json::V
 /// Two of three members of the control store are lost with the region, so that nobody can decide anything: two operators
 /// re-form it, and the units go on in what is left while the region is still away.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn a_lost_region_with_the_control_plane_in_it_is_gone_on_without() {
     let cluster = Cluster::start_ha().await.unwrap();
     let bob = second_operator(&cluster).await.to_string_lossy().into_owned();
@@ -210,6 +212,7 @@ async fn a_lost_region_with_the_control_plane_in_it_is_gone_on_without() {
 /// With a witness the control store keeps its majority: nobody has to stop the platform and to re-form it, whichever region
 /// is lost. What may be decided about the units is the same.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn with_a_witness_the_control_plane_survives_the_loss_of_a_region() {
     let cluster = Cluster::prepare_witnessed().unwrap().up_ha().await.unwrap();
     let witness = DcId::new(WITNESS).unwrap();

@@ -36,6 +36,7 @@ fn databases_are_renewed(data: &Path) -> bool {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn every_identity_is_renewed_twice_under_load_and_no_request_fails() {
     let cluster = Cluster::prepare().unwrap();
     let manifest = fs::read_to_string(cluster.manifest()).unwrap();

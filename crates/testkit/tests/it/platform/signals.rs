@@ -78,11 +78,13 @@ async fn run(signal: Signal, seed: u64) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn any_process_may_be_killed_at_any_moment() {
     run(Signal::SIGKILL, rand::random()).await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn any_process_may_freeze_at_any_moment() {
     run(Signal::SIGSTOP, rand::random()).await;
 }

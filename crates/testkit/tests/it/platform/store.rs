@@ -101,6 +101,7 @@ async fn restored(cluster: &Cluster) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn a_restored_file_undoes_nothing() {
     let cluster = cluster().await;
     restored(&cluster).await;
@@ -108,6 +109,7 @@ async fn a_restored_file_undoes_nothing() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn a_restored_cluster_undoes_nothing() {
     let cluster = Cluster::start_ha().await.unwrap();
     restored(&cluster).await;
@@ -123,6 +125,7 @@ fn switch(cluster: &Cluster, off: bool) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn a_store_whose_region_is_lost_is_re_formed_from_the_last_member_by_two_operators() {
     let cluster = Cluster::start_ha().await.unwrap();
     let load = cluster.load(RATE, Mix::default(), 31).await.unwrap();
