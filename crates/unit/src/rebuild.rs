@@ -32,7 +32,17 @@ pub fn irreplaceable(unit: &Unit, dc: &DcId, health: &ReplicaHealth) -> Option<S
 
 /// Why a damaged replica is not rebuilt automatically, with the remedy. `None` if it is.
 pub fn automatic_blocker(unit: &Unit, dc: &DcId, health: &ReplicaHealth) -> Option<String> {
-    irreplaceable(unit, dc, health).or_else(|| {
+    let last_standby = || {
+        let set = unit.status.wanted_set().filter(|set| set.members.contains(dc))?;
+        (health.replay.is_some() && set.members.len() <= usize::from(set.need)).then(|| {
+            format!(
+                "{dc} is the last synchronous standby and still runs; restore another standby, or accept that writes \
+                 stop during `dujiang db rebuild {} --dc {dc}`",
+                unit.name
+            )
+        })
+    };
+    irreplaceable(unit, dc, health).or_else(last_standby).or_else(|| {
         (health.recent_rebuilds >= REBUILDS_PER_HOUR_MAX).then(|| {
             format!(
                 "rebuilt {} times in the last hour; check the host's storage, then run `dujiang db rebuild {} --dc {dc}`",

@@ -11,7 +11,7 @@ use super::conf::{CLIENTS_MAX, sync_names};
 use super::drift::{FENCE, protected};
 use super::error::PostgresError;
 use super::sql::{Session, field, flag, identifier, literal};
-use super::{ROLE_REPLICATION, Replica};
+use super::{ROLE_AGENT, ROLE_REPLICATION, Replica};
 
 /// The function behind [`Session::application_rows`]. Its owner cannot log in and has the application's privileges.
 const READ_UNPRIVILEGED: &str = "
@@ -46,13 +46,14 @@ impl Replica {
         let name = self.settings.application.as_str();
         let app = identifier(name);
         format!(
-            "CREATE ROLE {ROLE_REPLICATION}; CREATE ROLE {app}; {} {}
+            "CREATE ROLE {ROLE_REPLICATION}; CREATE ROLE {app}; {} {} {}
              CREATE ROLE dujiang_reader BYPASSRLS IN ROLE {app};
              GRANT pg_monitor, pg_checkpoint TO {ROLE_REPLICATION};
              GRANT EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean),
              pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean) TO {ROLE_REPLICATION};\n\n\
              CREATE DATABASE {app};\n\n\
              REVOKE ALL ON DATABASE {app} FROM PUBLIC; GRANT ALL ON DATABASE {app} TO {app};\n\n",
+self.role_sql(ROLE_AGENT),
             self.role_sql(ROLE_REPLICATION),
             self.role_sql(name),
         )
@@ -62,12 +63,13 @@ impl Replica {
     fn role_sql(&self, role: &str) -> String {
         let password = literal(&self.settings.secret.password(&self.settings.unit, role));
         let specific = match role {
-            ROLE_REPLICATION => "REPLICATION CONNECTION LIMIT -1".to_owned(),
-            _ => format!("NOREPLICATION CONNECTION LIMIT {CLIENTS_MAX}"),
+            ROLE_AGENT => "SUPERUSER CONNECTION LIMIT -1".to_owned(),
+            ROLE_REPLICATION => "NOSUPERUSER REPLICATION CONNECTION LIMIT -1".to_owned(),
+            _ => format!("NOSUPERUSER NOREPLICATION CONNECTION LIMIT {CLIENTS_MAX}"),
         };
         let object = format!("ROLE {}", identifier(role));
         format!(
-            "ALTER {object} LOGIN NOSUPERUSER NOCREATEDB NOCREATEROLE NOBYPASSRLS INHERIT {specific} \
+            "ALTER {object} LOGIN NOCREATEDB NOCREATEROLE NOBYPASSRLS INHERIT {specific} \
              PASSWORD {password} VALID UNTIL 'infinity'; {}",
             store_digest_sql(&object, &role_digest(role))
         )
@@ -144,7 +146,7 @@ impl Replica {
                 session.rows("reset a role or database default", &format!("{alter} RESET {name}")).await?;
             }
         }
-        for role in [self.settings.application.as_str(), ROLE_REPLICATION] {
+        for role in [self.settings.application.as_str(), ROLE_REPLICATION, ROLE_AGENT] {
             let (digest, name) = (role_digest(role), literal(&identifier(role)));
             let intact = format!("SELECT {digest} = shobj_description(to_regrole({name}), 'pg_authid')");
             if !flag(&session.row("verify a role", &intact).await?, 0) {

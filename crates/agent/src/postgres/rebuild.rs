@@ -7,6 +7,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use dujiang_types::health::{Quarantine, RebuildOutcome};
+use dujiang_unit::agent::Data;
 use jiff::Timestamp;
 
 use super::conf::slot;
@@ -34,6 +35,13 @@ impl Replica {
                 self.begin_data().await?;
                 if let Some(failed) = outcome(Some(error.chain())) {
                     self.change(|state| state.rebuilds.last_request = Some(failed)).await?;
+                }
+                // The copy may have failed because the primary is lost, and then an election needs this replica's WAL.
+                if request.is_none()
+                    && self.data() == Data::Present
+                    && let Err(error) = self.start().await
+                {
+                    tracing::warn!(unit = %self.settings.unit, error = error.chain(), "cannot restart the damaged replica");
                 }
                 return Err(error);
             }

@@ -25,7 +25,8 @@ pub(super) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 const OPTIONS: &str = "-c synchronous_commit=local -c search_path=pg_catalog,pg_temp -c role=none \
     -c default_transaction_read_only=off -c default_transaction_isolation=read\\ committed \
     -c statement_timeout=0 -c lock_timeout=0 -c idle_session_timeout=0 -c local_preload_libraries= \
-    -c standard_conforming_strings=on -c DateStyle=ISO -c TimeZone=UTC -c jit=off -c exit_on_error=off";
+    -c standard_conforming_strings=on -c DateStyle=ISO -c TimeZone=UTC -c jit=off -c exit_on_error=off \
+    -c client_connection_check_interval=500";
 
 /// A connection. Ends when dropped.
 #[derive(Debug)]
@@ -134,7 +135,8 @@ impl Session {
         let as_text = literal(&format!("SELECT {} FROM ({query}) AS q ({})", list("::text"), list("")));
         let sql = format!(
             "BEGIN READ ONLY; SET LOCAL statement_timeout = {}; \
-             SELECT * FROM dujiang.read_unprivileged({as_text}) AS r ({}); ROLLBACK",
+             SELECT * FROM dujiang.read_unprivileged({as_text}) AS r ({}); ROLLBACK; \
+             DO $$ BEGIN PERFORM pg_advisory_unlock_all(); END $$",
             limit.as_millis(),
             list(" text")
         );

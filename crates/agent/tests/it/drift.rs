@@ -214,6 +214,16 @@ async fn database_and_role_defaults_do_not_break_a_promotion() {
 }
 
 #[tokio::test]
+async fn the_agents_own_password_is_restored() {
+    let dir = folder();
+    let Pair { a, admin, .. } = &Box::pin(pair(dir.path())).await;
+    assert_eq!(enforce(a).await, "");
+    run(admin, &["ALTER ROLE dujiang PASSWORD 'other'"]).await;
+    assert_eq!(enforce(a).await, "role dujiang:1");
+    a.connect_as("dujiang").await.unwrap();
+}
+
+#[tokio::test]
 async fn locks_and_connections_of_the_application_do_not_stop_the_agent() {
     let dir = folder();
     let Pair { a, b, admin, app, .. } = &Box::pin(pair(dir.path())).await;

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_types::operation::{OperationState, Verdict, Work};
-use dujiang_types::report::{DataState, ReplicaReport};
+use dujiang_types::report::{DataState, ReplicaReport, ReplicaState};
 use dujiang_types::unit::{Claim, Phase, Unit, UnitStatus};
 use dujiang_types::{DcId, OperationId, Revision, UnitId};
 
@@ -40,7 +40,9 @@ pub fn forcible(view: &View, to: &DcId) -> Result<String, Refusal> {
         return refused(Rule::OneOperation, "a promotion without proof is ordered already".to_owned());
     }
     let lost_data = |report: &ReplicaReport| {
-        status.phase == Phase::Electing && (is_unusable(report) || view.has_lost_wal(report))
+        // A starting agent reports absent data until it has opened the replica.
+        let observed = report.revision > Revision(0) || report.error.is_some();
+        status.phase == Phase::Electing && observed && (is_unusable(report) || view.has_lost_wal(report))
     };
     if view.fresh(home).is_some_and(|report| !lost_data(report)) {
         return refused(Rule::OneHome, format!("{home} is heard; its own data is complete"));
@@ -221,6 +223,14 @@ pub(super) fn elect(view: &View, memory: &Memory) -> Decision {
     if found != *home && home_returns && waited_ms < view.timing.home_grace_ms {
         return keep(format!("{home} stopped in order and is waited for a little"));
     }
+    // The standbys' final positions reveal whether the home has lost the end of its WAL.
+    let is_following = |report: &ReplicaReport| matches!(report.state, ReplicaState::Following { .. });
+    if found == *home
+        && waited_ms < view.timing.fresh_ms
+        && view.others().filter_map(|dc| view.fresh(dc)).any(is_following)
+    {
+        return keep("waiting for the standbys to report their final WAL positions");
+    }
     let backoff_ms = memory.backoff_ms();
     if waited_ms < backoff_ms {
         let (count, cause) = (memory.failed_promotions, &status.reason);
@@ -253,16 +263,23 @@ fn is_restarting(view: &View) -> bool {
         && !observed(&view.unit.status.home).is_some_and(is_unusable)
 }
 
-/// The winner among `candidates`. A damaged replica wins only if no undamaged one is proven complete.
+/// The winner among `candidates`. A damaged or restarting replica wins only if no healthier one is proven complete.
 fn healthiest_winner(
     view: &View,
     detached: &BTreeMap<DcId, Detached>,
     candidates: &BTreeSet<DcId>,
 ) -> Result<Option<DcId>, Unproven> {
     let (claims, home) = (owed(view, detached), &view.unit.status.home);
+    // After an override of the sync set, the former primary may hold commits that no other replica has.
+    let unverified = view.unit.status.open_unverified().map(|interval| &interval.dc);
     let mut undamaged = candidates.clone();
-    undamaged.retain(|dc| view.fresh(dc).is_some_and(|report| report.health.damage.is_none()));
-    Ok(winner(&claims, detached, &undamaged, home)?.or(winner(&claims, detached, candidates, home)?))
+    undamaged.retain(|dc| {
+        unverified == Some(dc) || view.fresh(dc).is_some_and(|report| report.health.damage.is_none())
+    });
+    let mut running = undamaged.clone();
+    running.retain(|dc| dc == home || view.fresh(dc).is_some_and(|report| !report.health.restarting));
+    let among = |candidates| winner(&claims, detached, candidates, home);
+    Ok(among(&running)?.or(among(&undamaged)?).or(among(candidates)?))
 }
 
 /// What may be lost was told to both operators, and stands in their order's own step.

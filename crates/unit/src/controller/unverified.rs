@@ -39,10 +39,15 @@ pub(super) fn track(view: &View) -> Option<Decision> {
     })
 }
 
-/// The open interval whose commits may be missing if an election promotes `to`.
+/// The interval whose commits may be missing if an election promotes `to`. It is already closed if an earlier
+/// promotion of the same failover did not complete, in which case its epoch is still claimed.
 pub(super) fn abandoned_by(view: &View, to: &DcId) -> Option<UnverifiedInterval> {
-    let open = view.unit.status.open_unverified()?;
-    (!holds_commits(view, to, open)).then(|| UnverifiedInterval { until: Some(view.wall), ..open.clone() })
+    let status = &view.unit.status;
+    let interval = status.unverified.iter().find(|interval| match interval.until {
+        None => !holds_commits(view, to, interval),
+        Some(_) => status.claims.iter().any(|claim| claim.epoch == interval.epoch),
+    })?;
+    Some(UnverifiedInterval { until: interval.until.or(Some(view.wall)), ..interval.clone() })
 }
 
 /// The record's intervals after the promotion of `to`. `forced`: operators waived the proof of the claims.

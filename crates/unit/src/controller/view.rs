@@ -9,6 +9,7 @@ use dujiang_types::{DcId, Epoch};
 use jiff::Timestamp;
 
 use crate::Timing;
+use crate::damage::ends_record;
 use crate::election::Detached;
 use crate::leadership::Before;
 use crate::safety::Surroundings;
@@ -194,7 +195,7 @@ impl View<'_> {
         detached
     }
 
-    /// True if a former primary's own timeline ends before a record that another replica has replayed. A primary sends only
+    /// True if a former primary's own timeline ends before a record that another replica has received. A primary sends only
     /// flushed WAL, so its files have lost some and prove nothing.
     pub(super) fn has_lost_wal(&self, report: &ReplicaReport) -> bool {
         let (DataState::Present { primary_epoch: Some(led) }, Some(end)) = (&report.data, report.position)
@@ -202,7 +203,8 @@ impl View<'_> {
             return false;
         };
         let is_ahead = |other: &ReplicaReport| {
-            other.position.is_some_and(|at| at.timeline == end.timeline) && other.replayed > Some(end.flushed)
+            let Some(at) = other.position.filter(|at| at.timeline == end.timeline) else { return false };
+            other.replayed > Some(end.flushed) || (ends_record(at) && at.flushed > end.flushed)
         };
         u64::from(end.timeline) == led.next().0 && self.reports.values().any(|seen| is_ahead(&seen.report))
     }

@@ -75,3 +75,17 @@ fn failing_promotions_back_off_and_name_the_error() {
     bench.hears("c", detached(12, None, at(12, 90)));
     bench.changes(&Phase::Promoting { from: dc("b") });
 }
+
+#[test]
+fn loss_stays_unknown_when_the_promotion_is_retried() {
+    let mut bench = overridden();
+    bench.hears("a", stopped(1, None));
+    for (epoch, from) in [(2, "a"), (3, "b")] {
+        bench.changes(&Phase::Electing);
+        bench.hears("b", detached(epoch, (epoch == 3).then_some(2), at(u32::try_from(epoch).unwrap(), 90)));
+        bench.hears("c", detached(epoch, None, at(2, 80)));
+        let change = bench.changes(&Phase::Promoting { from: dc(from) });
+        assert!(change.operations[0].step.rules.iter().any(|rule| rule.unknown), "epoch {epoch}");
+        bench.hears("b", stopped(epoch, None));
+    }
+}

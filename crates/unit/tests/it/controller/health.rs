@@ -48,11 +48,17 @@ fn a_damaged_replica_is_rebuilt_unless_it_may_hold_the_only_copy() {
     let record = |home, phase| unit(2, home, phase, vec![claim(2, home, &["c"])]);
     let mut forced = record("a", Phase::Serving);
     forced.status.unproven_epoch = Some(Epoch(2));
+    let running = ReplicaHealth { replay: Some(Replay::default()), ..damaged() };
     let looping = ReplicaHealth { recent_rebuilds: REBUILDS_PER_HOUR_MAX, ..damaged() };
     for (unit, health, blocked) in [
         (record("a", Phase::Serving), damaged(), None),
         (record("a", Phase::Promoting { from: dc("b") }), damaged(), None),
         (forced.clone(), ReplicaHealth { timeline: 3, ..damaged() }, None),
+        (
+            unit(2, "a", Phase::Serving, vec![claim(2, "a", &["b"])]),
+            running,
+            Some("last synchronous standby"),
+        ),
         (forced, damaged(), Some("forced promotion")),
         (record("a", Phase::Electing), damaged(), Some("only copy")),
         (record("a", Phase::Sealing { to: dc("c") }), damaged(), Some("only copy")),
@@ -126,6 +132,16 @@ fn a_damaged_former_primary_is_elected_only_as_a_last_resort() {
         }
         assert_eq!(bench.changes(&Phase::Promoting { from: dc("a") }).status.home, dc(winner));
     }
+}
+
+#[test]
+fn a_former_primary_with_truncated_wal_loses_to_a_standby_that_has_not_replayed_it() {
+    let mut bench = electing();
+    bench.hears("a", detached(2, Some(1), at(2, 92)));
+    bench.hears("c", following("a", 1, at(2, 90)));
+    bench.keeps("final WAL positions");
+    bench.hears("c", ReplicaReport { replayed: None, ..detached(2, None, at(2, 95)) });
+    assert_eq!(bench.changes(&Phase::Promoting { from: dc("a") }).status.home, dc("c"));
 }
 
 #[test]
