@@ -240,8 +240,8 @@ fn unit_change(mistakes: &mut Mistakes, old: &UnitSpec, home: &DcId, new: &UnitS
             old.application
         )
     });
-    mistakes.require(old.home == new.home, || {
-        format!("spec.home: cannot change from {}; ask for a move instead", old.home)
+    mistakes.require(old.home == new.home || new.home == *home, || {
+        format!("spec.home: cannot change to {} while the unit is in {home}; move it first", new.home)
     });
     mistakes.require(old.port == new.port, || {
         format!("spec.port: cannot change from {} while databases listen there", old.port)

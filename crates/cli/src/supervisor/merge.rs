@@ -138,7 +138,7 @@ impl<'a> Plan<'a> {
 
     /// Resources removed from the manifest stay. A data center would lose its agent, so that is an error.
     fn check_omitted(&mut self) -> Result<(), Failure> {
-        for key in self.base.specs.keys() {
+        for (key, spec) in &self.base.specs {
             if self.applied.specs.contains_key(key) || self.live_spec(key).is_none() {
                 continue;
             }
@@ -150,6 +150,8 @@ impl<'a> Plan<'a> {
                     "start without -f, vacate it and run `dujiang delete datacenter {dc}` first"
                 )));
             }
+            // Still the base if a later manifest has the resource again.
+            self.applied.specs.insert(key.clone(), spec.clone());
             self.notes.push(format!("kept    {key}: removing it from the manifest does not delete it"));
         }
         Ok(())

@@ -85,6 +85,9 @@ pub(super) struct Intent<S> {
     labels: Option<BTreeMap<String, String>>,
     /// Intent.
     spec: S,
+    /// Ignored: only controllers write the status.
+    #[serde(default, rename = "status")]
+    _status: Option<Value>,
 }
 
 /// Which page.
@@ -265,7 +268,7 @@ fn in_use(records: &Records, kind: Kind, entry: &Entry) -> ApiResult<Option<Stri
                 let slots: Vec<_> = unit.spec.slots.iter().map(ToString::to_string).collect();
                 return Ok(Some(format!(
                     "{name} cannot be deleted: it holds the data of slots {}, and a slot changes owner only together \
-                     with its data; to vacate a data center, move the unit and change spec.replicas",
+                     with its data; to vacate a data center, move the unit and change spec.home and spec.replicas",
                     slots.join(", ")
                 )));
             }
@@ -392,7 +395,7 @@ async fn write<S: Spec>(
     body: Undecided,
 ) -> ApiResult<Response> {
     let id = S::Name::try_from(name.to_owned()).map_err(|e| ApiError::invalid(format!("name: {e}")))?;
-    let Intent { labels, spec } = body.decide::<Intent<S>>(app).await?;
+    let Intent { labels, spec, .. } = body.decide::<Intent<S>>(app).await?;
     labels.as_ref().map_or(Ok(()), check_labels)?;
     let resources = &app.shared.resources;
     for _ in 0..WRITE_TRIES {

@@ -206,7 +206,10 @@ async fn who_operates_one_data_center_changes_no_other() {
     }
     let refused = plane.get("/v1/audit?user=li&result=identity.forbidden").await;
     let actions: Vec<_> = refused["items"].as_array().unwrap().iter().map(|entry| &entry["action"]).collect();
-    assert_eq!(actions, ["store.compact", "readiness.examine", "operations.create", "sites.drain"]);
+    assert_eq!(
+        actions,
+        ["store.compact", "readiness.examine", "operations.create", "units.rebuild", "sites.drain"]
+    );
 
     // It takes who answers for where a unit leaves and for where it goes. Nothing serves here, so it goes nowhere.
     assert_eq!(told(&both, Method::POST, "/v1/operations", &move_to("b")).await, 409);
