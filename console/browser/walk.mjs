@@ -51,6 +51,7 @@ const walk = {
   },
 
   async 'may move units and run drills outside production'() {
+    await go('Units');
     await page.getByRole('row', { name: /unit-1/ }).getByRole('link').click();
     await heading('unit-1').waitFor();
     await button('Move…').click({ trial: true });

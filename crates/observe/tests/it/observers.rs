@@ -8,6 +8,7 @@ use serde_json::{Value, json};
 use crate::world::World;
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full: waits for several scrape intervals"]
 async fn each_data_center_has_the_figures_of_all_and_keeps_them_when_one_is_gone() {
     let world = World::new().await;
     let (a, b) = (world.start(0), world.start(1));
@@ -141,6 +142,7 @@ async fn dashboards_find_all_they_ask_for() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full: waits for several scrape intervals"]
 async fn of_the_past_a_sample_is_kept_now_and_then() {
     let world = World::new().await;
     let observer = world.start(0);

@@ -94,6 +94,7 @@ async fn a_prometheus_of_the_banks_gets_the_figures_and_answers() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full: waits for several scrape intervals"]
 async fn a_victoria_metrics_of_the_banks_gets_the_figures_and_answers() {
     let world = World::new().await;
     let (folder, address) = (TempDir::new().unwrap(), address(&world));

@@ -92,6 +92,7 @@ fn electing_only_when_everybody_is_heard_is_found() {
 }
 
 #[test]
+#[ignore = "full: hundreds of simulator seeds"]
 fn holding_on_to_a_home_that_is_gone_is_found() {
     found_only_meanwhile(Sabotage::DetachIfReached, Scenario::Partitions);
 }

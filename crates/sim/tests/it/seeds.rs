@@ -68,16 +68,19 @@ fn calm_seeds_hold() {
 }
 
 #[test]
+#[ignore = "full: hundreds of simulator seeds"]
 fn seeds_with_moves_hold() {
     hold(Scenario::Moves);
 }
 
 #[test]
+#[ignore = "full: hundreds of simulator seeds"]
 fn seeds_with_crashes_hold() {
     hold(Scenario::Crashes);
 }
 
 #[test]
+#[ignore = "full: hundreds of simulator seeds"]
 fn seeds_with_partitions_hold() {
     hold(Scenario::Partitions);
 }
@@ -88,6 +91,7 @@ fn seeds_with_everything_hold() {
 }
 
 #[test]
+#[ignore = "full: hundreds of simulator seeds"]
 fn seeds_with_restored_stores_hold() {
     hold(Scenario::Restored);
 }

@@ -249,9 +249,9 @@ mod tests {
     #[test]
     fn a_platform_that_is_made_for_a_drill_has_days_to_end() {
         let folder = tempfile::tempdir().unwrap();
-        let make = r#"mkdir release
-            printf '#!/bin/sh\ncase $1 in status) exit 1 ;; up) cat "$4" ;; esac\n' >release/dujiang
-            chmod +x release/dujiang
+        let make = r#"mkdir debug
+            printf '#!/bin/sh\ncase $1 in status) exit 1 ;; up) cat "$4" ;; esac\n' >debug/dujiang
+            chmod +x debug/dujiang
             TARGET=$PWD "$0" moves unit-1"#;
         let script = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../scripts/drill");
         let mut command = Command::new("sh");

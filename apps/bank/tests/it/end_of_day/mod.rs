@@ -279,6 +279,7 @@ async fn loans_are_collected_when_they_are_due_and_late_ones_cost_penalty() {
 /// The known vector: 10,000 yuan at 0.72 % less 20 % tax bring 57.72 in a year of quarterly settlements. The unit was down
 /// for two years: its days are closed one after the other.
 #[tokio::test]
+#[ignore = "full: closes 365 business days"]
 async fn a_year_of_ends_of_day_brings_57_72() {
     let mut world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
