@@ -45,6 +45,7 @@ impl Scope {
     }
 
     /// The scope of an endpoint, by method and route template. An endpoint that is not listed is denied to everyone.
+    #[expect(clippy::too_many_lines, reason = "one table of all endpoints")]
     pub(crate) fn of_endpoint(method: &str, route: &str) -> Option<Self> {
         let method = if method == "HEAD" { "GET" } else { method };
         Some(match (method, route.strip_prefix("/v1/")?) {

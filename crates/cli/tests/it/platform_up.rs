@@ -187,6 +187,7 @@ async fn a_platform_outlives_its_supervisor_and_ends_in_order() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn delete_apply_down_and_up_keep_data_changes_and_homes() {
     let cluster = Cluster::start().await.unwrap();
     let manifest = cluster.manifest().to_string_lossy().into_owned();

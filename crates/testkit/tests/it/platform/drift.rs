@@ -35,6 +35,7 @@ async fn wait_for_output(cluster: &Cluster, args: &[&str], text: &str) -> String
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn an_overridden_sync_set_loses_no_payment_and_is_reported() {
     let cluster = cluster().await;
     let load = cluster.load(RATE, Mix::default(), 48).await.unwrap();
