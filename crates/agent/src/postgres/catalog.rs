@@ -154,7 +154,27 @@ self.role_sql(ROLE_AGENT),
                 session.rows("restore a role", &self.role_sql(role)).await?;
             }
         }
-        Ok(())
+        self.repair_database(session).await
+    }
+
+    /// Restores the database's owner and the application's access to it.
+    async fn repair_database(&self, session: &Session) -> Result<(), PostgresError> {
+        let name = self.settings.application.as_str();
+        let intact = format!(
+            "SELECT datallowconn AND datconnlimit = -1 AND datdba = '{ROLE_AGENT}'::regrole
+                AND has_database_privilege(datname, oid, 'CONNECT') FROM pg_database WHERE datname = {}",
+            literal(name)
+        );
+        if flag(&session.row("verify the database's attributes", &intact).await?, 0) {
+            return Ok(());
+        }
+        self.files.drift().record(&format!("database {name}"), "ALTER DATABASE or REVOKE");
+        let app = identifier(name);
+        let repair = format!(
+            "ALTER DATABASE {app} ALLOW_CONNECTIONS true CONNECTION LIMIT -1;
+             ALTER DATABASE {app} OWNER TO {ROLE_AGENT}; GRANT ALL ON DATABASE {app} TO {app}"
+        );
+        session.rows("restore the database's attributes", &repair).await.map(drop)
     }
 }
 

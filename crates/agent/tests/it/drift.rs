@@ -214,12 +214,18 @@ async fn database_and_role_defaults_do_not_break_a_promotion() {
 }
 
 #[tokio::test]
-async fn the_agents_own_password_is_restored() {
+async fn access_that_a_superuser_takes_away_is_restored() {
     let dir = folder();
     let Pair { a, admin, .. } = &Box::pin(pair(dir.path())).await;
     assert_eq!(enforce(a).await, "");
     run(admin, &["ALTER ROLE dujiang PASSWORD 'other'"]).await;
     assert_eq!(enforce(a).await, "role dujiang:1");
+    for sql in ["ALTER DATABASE bank CONNECTION LIMIT 0", "REVOKE CONNECT ON DATABASE bank FROM bank"] {
+        run(admin, &[sql]).await;
+        a.connect().await.unwrap_err();
+        assert!(enforce(a).await.contains("database bank"));
+        a.connect().await.unwrap();
+    }
     a.connect_as("dujiang").await.unwrap();
 }
 
