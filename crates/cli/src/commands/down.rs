@@ -70,7 +70,12 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     }
     let (_lock, stopped) = context.block_on(stop(&folder))?;
     if args.purge {
+        if args.output == Format::Table {
+            eprintln!("removing {path}");
+        }
         folder.purge()?;
+    } else {
+        folder.check_intact()?;
     }
     match args.output {
         Format::Json => output::json(&Done { data: folder.path(), stopped, removed: args.purge }),

@@ -148,7 +148,10 @@ fn replica_health(status: &Status, paint: Paint) -> String {
                 let _ = writeln!(out, "{} {unit} in {dc}: {cause}\n  {remedy}", paint.red("damaged"));
             } else if let Some(old) = health.quarantine.as_ref().filter(|_| health.recent_rebuilds > 0) {
                 let (label, cause, path) = (paint.yellow("rebuilt"), &old.cause, &old.path);
-                let _ = writeln!(out, "{label} {unit} in {dc}: {cause}\n  the old files are in {path}");
+                let _ = writeln!(
+                    out,
+                    "{label} {unit} in {dc} within the last hour; the cause was: {cause}\n  the old files are in {path}"
+                );
             }
             if let Some(replay) = health.replay.filter(|r| r.mode != ReplayMode::Running || r.lag_ms >= 1000)
             {

@@ -12,7 +12,7 @@ use crate::failure::Failure;
 use crate::output::{self, Format, Paint};
 use crate::platform::Running;
 use crate::supervisor::report::{self, Message, Reporter};
-use crate::supervisor::{self, Options, Outcome};
+use crate::supervisor::{self, Options, Outcome, SERVE_MAX, first_user, readiness};
 
 /// Start everything of a manifest and keep it running until Ctrl-C
 #[derive(Debug, clap::Args)]
@@ -104,7 +104,8 @@ fn runs_already(options: &Options, context: &Context, format: Format) -> Result<
         }
     }
     let client = Client::new(&running.control, &context.operator()?)?;
-    let status = context.block_on(client.get("/v1/status"))?;
+    let status = context.block_on(readiness::wait_for_running(&client, SERVE_MAX))?;
+    eprintln!("{}", first_user::PASSWORD_HINT);
     match format {
         Format::Json => output::json(&status),
         Format::Table => output::bytes(status::render(&status, Paint::stdout()).as_bytes()),

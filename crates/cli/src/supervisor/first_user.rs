@@ -9,6 +9,8 @@ use crate::failure::Failure;
 
 /// The name the first one signs in with.
 const NAME: &str = "admin";
+/// Shown by every `up` that does not print the password; the first one may have been interrupted.
+pub const PASSWORD_HINT: &str = "`dujiang user reset admin` prints a new one-time password for the console";
 
 /// A new user with the password they are told once. It is shown to the person who waits, and written nowhere.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -31,6 +31,8 @@ const MODE_FOLDER: u32 = 0o755;
 pub const PROVIDER: &str = "sign-in.json";
 /// Where they read what takes two people, and which policies the bank has of its own.
 pub const ACCESS: &str = "access.json";
+/// Exists while the directory is being purged.
+const PURGING: &str = "purging";
 /// Bytes of randomness in the platform's secret.
 const SECRET_BYTES: usize = 32;
 
@@ -74,6 +76,7 @@ impl Folder {
             }
             Err(error) => return Err(folder.cannot("read", path, &error)),
         }
+        folder.check_intact()?;
         let folder = folder.canonical()?;
         let path = folder.path();
         check_enterable(path)?;
@@ -191,6 +194,8 @@ impl Folder {
     pub fn lock(&self) -> Result<Result<Lock, u32>, Failure> {
         let path = self.path.join("run/supervisor.lock");
         let cannot = |e: &io::Error| self.cannot("lock", &path, e);
+        // An interrupted purge may have removed it.
+        fs::create_dir_all(self.path.join("run")).map_err(|e| cannot(&e))?;
         let opened = OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path);
         let mut file = opened.map_err(|e| cannot(&e))?;
         match file.try_lock() {
@@ -220,13 +225,24 @@ impl Folder {
         }
     }
 
+    /// Fails if a purge was interrupted, because the remaining files are not a consistent platform.
+    pub fn check_intact(&self) -> Result<(), Failure> {
+        if !self.path.join(PURGING).exists() {
+            return Ok(());
+        }
+        Err(Failure::failed(format!("{} is incomplete: its removal was interrupted", self.path.display()))
+            .hint("repeat the interrupted command, or use another directory with --data DIR"))
+    }
+
     /// Removes it with everything in it.
     pub fn purge(&self) -> Result<(), Failure> {
+        // Best effort: the disk may be full.
+        let _ = fs::write(self.path.join(PURGING), "");
         self.release_memory();
         // The marker last, so that a half-removed folder is still known to be ours.
         for entry in fs::read_dir(&self.path).map_err(|e| self.cannot("read", &self.path, &e))? {
             let path = entry.map_err(|e| self.cannot("read", &self.path, &e))?.path();
-            if path == self.marker_path() {
+            if path == self.marker_path() || path.ends_with(PURGING) {
                 continue;
             }
             let removed = if path.is_dir() && !path.is_symlink() {
@@ -236,8 +252,9 @@ impl Folder {
             };
             removed.map_err(|e| self.cannot("remove", &path, &e))?;
         }
-        files::remove_file(&self.marker_path())
-            .map_err(|e| self.cannot("remove", &self.marker_path(), &e))?;
+        for path in [self.path.join(PURGING), self.marker_path()] {
+            files::remove_file(&path).map_err(|e| self.cannot("remove", &path, &e))?;
+        }
         // It may be a mount point, or someone's current directory: empty is enough.
         let _ = fs::remove_dir(&self.path);
         Ok(())
@@ -500,6 +517,18 @@ mod tests {
         files::write_json(&folder.marker_path(), &older).unwrap();
         fs::create_dir_all(path.join("dc/chengdu-1/units/unit-1")).unwrap();
         assert!(folder.take_over().unwrap_err().message().contains("has format 2"));
+    }
+
+    #[test]
+    fn an_interrupted_purge_is_reported_and_can_be_repeated() {
+        let (_dir, path) = scratch();
+        let folder = Folder::prepare(&path).unwrap();
+        fs::write(path.join(PURGING), "").unwrap();
+        fs::remove_dir_all(path.join("run")).unwrap();
+        assert!(Folder::prepare(&path).unwrap_err().message().contains("removal was interrupted"));
+        let _lock = folder.lock().unwrap().unwrap();
+        folder.purge().unwrap();
+        assert!(!path.exists());
     }
 
     #[test]

@@ -40,7 +40,7 @@ use crate::platform::Running;
 const CONTROL_START_MAX: Duration = Duration::from_secs(30);
 /// Databases are made, cloned or recovered meanwhile. Longer than this something is wrong, or it is a large platform
 /// that goes on starting by itself.
-const SERVE_MAX: Duration = Duration::from_secs(180);
+pub const SERVE_MAX: Duration = Duration::from_secs(180);
 /// Folders under which distributions put PostgreSQL, one per major version.
 const POSTGRES_ROOT: &str = "/usr/lib/postgresql";
 

@@ -1,12 +1,15 @@
 //! Readiness of a starting platform.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use dujiang_control::Status;
 use dujiang_types::unit::Phase;
 use dujiang_types::{DcId, UnitId};
 
+use crate::client::Client;
+use crate::failure::Failure;
 use crate::manifest::Manifest;
+use crate::progress::Progress;
 use crate::view::join;
 
 /// Between two looks while something is starting.
@@ -44,6 +47,37 @@ pub fn missing(manifest: &Manifest, status: &Status, is_off: impl Fn(&DcId) -> b
         }
     }
     (!instances.is_empty()).then(|| format!("waiting for {}", instances.join(", ")))
+}
+
+/// Waits until a platform that another `up` started serves: every unit, and every process of the reporting agents.
+pub async fn wait_for_running(client: &Client, limit: Duration) -> Result<Status, Failure> {
+    let (progress, deadline) = (Progress::new(), Instant::now() + limit);
+    loop {
+        let waiting = match client.get::<Status>("/v1/status").await {
+            Ok(status) => match starting(&status) {
+                None => return Ok(status),
+                Some(waiting) => waiting,
+            },
+            Err(failure) if failure.is_unreachable() => "the control plane".to_owned(),
+            Err(failure) => return Err(failure),
+        };
+        if Instant::now() > deadline {
+            return Err(Failure::failed(format!("the platform is not serving: waiting for {waiting}"))
+                .hint("`dujiang status` and `dujiang logs` show the cause"));
+        }
+        progress.say(format_args!("waiting for {waiting}"));
+        tokio::time::sleep(LOOK_EVERY).await;
+    }
+}
+
+fn starting(status: &Status) -> Option<String> {
+    let mut instances =
+        status.agents.values().filter(|agent| agent.known).flat_map(|agent| &agent.instances).peekable();
+    if instances.peek().is_none() {
+        return Some("the agents".to_owned());
+    }
+    let unit = status.units.keys().find_map(|unit| not_serving(unit, status));
+    unit.or_else(|| instances.find(|(_, instance)| !instance.ready).map(|(name, _)| name.clone()))
 }
 
 /// Instances are named after their application, with a number if there are several.

@@ -9,7 +9,7 @@ use std::time::Duration;
 use dujiang_control::Status;
 use serde::{Deserialize, Serialize};
 
-use super::first_user::FirstUser;
+use super::first_user::{FirstUser, PASSWORD_HINT};
 use super::payment::Payment;
 use crate::commands::status;
 use crate::failure::Failure;
@@ -246,6 +246,8 @@ impl Summary {
                 "sign in",
                 paint.bold(one_time_password)
             );
+        } else if !self.workbench.is_empty() {
+            let _ = writeln!(out, "  {:<9} {PASSWORD_HINT}", "sign in");
         }
         let _ = writeln!(out, "  {:<9} {}", "data", self.data.display());
         let _ = writeln!(out, "  {:<9} `dujiang logs -f`, {}", "logs", self.data.join("log").display());
