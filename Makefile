@@ -53,7 +53,7 @@ chaos: ## break networks, disks, clocks and processes in every way, into docs/fa
 	$(RELEASE) --bins
 	$(TARGET)/release/chaos $(ARGS)
 
-bench: release ## the figures, each beside its peer's in the same run
+bench: release ## benchmarks, each beside its peer in the same run
 	@scripts/install-deps bench
 	bench/run $(ARGS)
 

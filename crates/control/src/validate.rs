@@ -251,8 +251,7 @@ fn unit_change(mistakes: &mut Mistakes, old: &UnitSpec, home: &DcId, new: &UnitS
     });
     let lost = old.slots.iter().find(|range| !covered(**range, &new.slots));
     if let Some(range) = lost {
-        mistakes
-            .add(format!("spec.slots: {range} cannot be taken away; customers in it would be unreachable"));
+        mistakes.add(format!("spec.slots: no slot of {range} can be removed; its data would be unreachable"));
     }
 }
 

@@ -163,7 +163,7 @@ pub(super) fn lost_home(view: &View, memory: &Memory) -> Option<Decision> {
 
 /// Any phase → electing under the next epoch, because the home is known not to serve.
 pub(super) fn fail_over(view: &View, reason: String) -> Decision {
-    let why = "it is for a home that falls silent while it serves, and this one did not serve";
+    let why = "it applies only to a serving home that stops reporting";
     begin_election(view, reason, Rule::Flapping.not_asked(why))
 }
 

@@ -81,6 +81,8 @@ fn failovers_in_a_row_are_counted_and_an_election_the_home_wins_is_none() {
     bench.hears("a", stopped(1, Some(at(2, 95))));
     bench.changes(&Phase::Electing);
     bench.hears("a", detached(2, Some(1), at(2, 95)));
+    bench.decides();
+    bench.passes(bench.timing.fresh_ms, &[]);
     let change = bench.changes(&Phase::Promoting { from: dc("a") });
     assert_eq!((change.status.home, change.status.last_failover), (dc("a"), None));
 }

@@ -129,6 +129,8 @@ fn a_damaged_former_primary_is_elected_only_as_a_last_resort() {
         bench.hears("a", ReplicaReport { health: damaged(), ..detached(2, Some(1), at(2, 95)) });
         if c_reports {
             bench.hears("c", detached(2, None, at(2, 80)));
+        } else {
+            bench.reports.remove(&dc("c"));
         }
         assert_eq!(bench.changes(&Phase::Promoting { from: dc("a") }).status.home, dc(winner));
     }
