@@ -1,34 +1,34 @@
-# What a person types. `make` alone says what there is.
+# Entry points for users and developers. `make help` lists them.
 SHELL := /bin/bash
 TARGET := $(or $(CARGO_TARGET_DIR),target)
 MANIFEST ?= examples/two-regions.yaml
-# The data center the drill switches off, and the load it does it under.
+# The data center that `make drill` kills.
 DC ?= chengdu-1
 ARGS ?=
-# All that is ever built for release: packages that are chosen together share their libraries, others would build them again.
-RELEASE := cargo build --release --locked $(addprefix -p dujiang-,cli bank lists lab testkit logs)
+# All release builds select the same packages, so that they share features and compiled dependencies.
+RELEASE := cargo build --release --locked $(addprefix -p dujiang-,cli bank bank-tools lists lab logs)
 
-.PHONY: help up down build release test test-engines test-full drill chaos bench bench-ledger bench-ledger-large bench-observe bench-end-of-day lint clean
+.PHONY: help up down build release test test-engines test-full guide reference drill chaos bench bench-ledger bench-ledger-large bench-telemetry bench-end-of-day lint clean
 
-help: ## this list
+help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' Makefile
 
-up: build ## build and run everything of examples/two-regions.yaml until Ctrl-C
+up: build ## build and run examples/two-regions.yaml until Ctrl-C
 	$(TARGET)/debug/dujiang up -f $(MANIFEST) $(ARGS)
 
-down: ## stop what `up --detach` or a killed `up` left running
+down: ## stop a detached platform
 	$(TARGET)/debug/dujiang down $(ARGS)
 
 # Selects the same features as the tests do, so that `make test` reuses everything compiled here.
 build: ## build the binaries and the console for local use; installs missing packages
 	@scripts/install-deps up
 	@scripts/build-console
-	cargo build --locked --workspace --features dujiang-sdk/testing --bin dujiang --bin dujiang-bank
+	cargo build --locked --workspace --features dujiang-sdk/testing --bin dujiang --bin dujiang-bank --bin dujiang-bank-tools
 
 release: ## build fully optimized binaries
 	@scripts/install-deps up
 	@scripts/build-console
-	$(RELEASE) --bin dujiang --bin dujiang-bank
+	$(RELEASE) --bin dujiang --bin dujiang-bank --bin dujiang-bank-tools
 
 test: ## unit and integration tests and the main whole-platform scenarios; ARGS=SUBSTRING selects tests
 	@scripts/install-deps test
@@ -38,43 +38,49 @@ test-engines: ## short tests that need root
 	@scripts/install-deps test
 	@scripts/test engines $(ARGS)
 
-test-full: ## all remaining tests: long whole-platform scenarios and API fuzzing
+test-full: ## all remaining tests: long whole-platform scenarios, API fuzzing and the guides
 	@scripts/install-deps test
 	@scripts/test full $(ARGS)
+	$(if $(ARGS),,@TARGET=$(TARGET) scripts/guide)
 
-# Strict: a figure beyond its limit is a failure, too.
+guide: build ## run the shell blocks of docs/guides/NAME.md on a temporary platform; all guides without NAME=
+	@TARGET=$(TARGET) scripts/guide $(NAME)
+
+reference: ## regenerate docs/reference from the sources
+	UPDATE=1 scripts/test default reference_is_current
+
+# With --strict, an outage longer than its limit fails the drill.
 drill: build ## kill a data center under load and prove that nothing acknowledged is lost
 	TARGET=$(TARGET) scripts/drill dc-loss $(DC) --strict $(ARGS)
 
-# Release builds: how long customers wait is to be what they would wait.
-chaos: ## break networks, disks, clocks and processes in every way, into docs/fault-matrix.md
+# Uses a release build, because the matrix records outage durations.
+chaos: ## inject network, disk, clock and process faults; writes docs/reference/fault-matrix.md
 	@scripts/install-deps chaos
 	@scripts/build-console
 	$(RELEASE) --bins
 	$(TARGET)/release/chaos $(ARGS)
 
-bench: release ## benchmarks, each beside its peer in the same run
+bench: release ## failover and gateway benchmarks against their peers
 	@scripts/install-deps bench
 	bench/run $(ARGS)
 
-bench-ledger: release ## transfers per second beside pgbench's TPC-B
-	$(RELEASE) --example saturate
+bench-ledger: release ## transfers per second against pgbench's TPC-B
 	TARGET=$(TARGET) bench/ledger/run.py $(ARGS)
 
 bench-ledger-large: ## the same load on up to ten million accounts: an hour, and 60 GB of disk
 	$(MAKE) bench-ledger ARGS="growth --sizes 100000,1000000,10000000 $(ARGS)"
 
-bench-observe: release ## what observation costs, and how fast it answers, beside its peers
+bench-telemetry: release ## telemetry overhead and query latency against peers
 	@scripts/install-deps bench
-	$(RELEASE) --example saturate --example measure
-	bench/run collecting logs viewers payments $(ARGS)
+	$(RELEASE) --example measure
+	bench/run scraping logs viewers payments $(ARGS)
 
-bench-end-of-day: ## seconds until a million accounts have had their day, alone and under load
+bench-end-of-day: ## end-of-day duration for a million accounts, idle and under load
 	cargo test --release --locked -p dujiang-bank --test it -- --ignored --nocapture million
 
-lint: ## format and lints, as .ci/run demands them
+lint: ## check formatting and lints
 	cargo fmt --all --check
 	cargo clippy --workspace --all-targets -- -D warnings
 
-clean: ## what was built; platforms' data is `dujiang down --purge`
+clean: ## remove build outputs; platform data is kept
 	cargo clean

@@ -1,4 +1,4 @@
-"""Our side: a platform of release binaries in a folder and networks of its own."""
+"""Starts and controls a Dujiang platform of release binaries, with a temporary directory and private loopback networks."""
 
 import functools
 import json
@@ -15,29 +15,27 @@ import uuid
 import zlib
 
 ROOT = pathlib.Path(__file__).resolve().parent.parent
-# The release build's folder.
 RELEASE = ROOT / (os.environ.get("TARGET") or os.environ.get("CARGO_TARGET_DIR") or "target") / "release"
 EXAMPLE = ROOT / "examples" / "two-regions.yaml"
-# The example's networks are 127.0.x; ours are apart from a platform that may be running.
+# Distinct from the example's 127.0.x, so that a running platform does not interfere.
 NET = "127.92"
 READY_S = 120
-# Processes that are PostgreSQL's, not ours.
+# Name prefixes of third-party processes, which the memory benchmark excludes.
 POSTGRES = ("postgres", "initdb", "pg_")
-# What observers run: not ours either, when memory is counted.
-OBSERVERS_OWN = "prometheus"
+PROMETHEUS = "prometheus"
 
 
 class Dujiang:
-    """A platform in a folder of its own, stopped and removed when left."""
+    """A platform that is stopped and removed when the context exits."""
 
     def __init__(self):
         self.program = RELEASE / "dujiang"
-        self._folder = pathlib.Path(tempfile.mkdtemp(prefix="dujiang-bench-"))
-        self._folder.chmod(0o755)
-        self.data = self._folder / "data"
-        # What `up` has told.
+        self._directory = pathlib.Path(tempfile.mkdtemp(prefix="dujiang-bench-"))
+        self._directory.chmod(0o755)
+        self.data = self._directory / "data"
+        # The JSON output of `up`.
         self.summary = {}
-        self._manifest = self._folder / "manifest.yaml"
+        self._manifest = self._directory / "manifest.yaml"
         self._manifest.write_text(re.sub(r"\b127\.0\.", f"{NET}.", EXAMPLE.read_text()))
 
     def __enter__(self):
@@ -46,10 +44,10 @@ class Dujiang:
     def __exit__(self, *_):
         if self.data.exists():
             self.run("down", check=False)
-        shutil.rmtree(self._folder, ignore_errors=True)
+        shutil.rmtree(self._directory, ignore_errors=True)
 
     def run(self, *args, check=True, reports=False):
-        """Runs a command of ours; returns what it printed. With `reports` it may fail if it says how."""
+        """Runs `dujiang` and returns its stdout. With `reports`, a failure that printed a report is not an error."""
         command = [str(self.program), *args, "--data", str(self.data)]
         done = subprocess.run(command, capture_output=True, text=True, timeout=1800)
         if check and done.returncode != 0 and not (reports and done.stdout):
@@ -57,49 +55,49 @@ class Dujiang:
         return done.stdout
 
     def up(self):
-        """Starts everything; returns the seconds until the first payment was made."""
-        began = time.monotonic()
+        """Starts everything; returns the seconds until the first payment was temporary."""
+        started_at = time.monotonic()
         self.summary = json.loads(self.run("up", "--filename", str(self._manifest), "--detach", "-o", "json"))
-        return time.monotonic() - began
+        return time.monotonic() - started_at
 
     def down(self):
         """Stops everything and removes the data."""
         self.run("down", "--purge", "--yes")
 
     def drill(self, *args):
-        """Runs a drill; returns its report, also if it found something wrong: that shows in the figures."""
-        return json.loads(self.run("drill", *args, "-o", "json", reports=True))
+        """Runs a drill at 300 operations per second and returns its report, even if the drill failed."""
+        return json.loads(self.run("drill", *args, "--rate", "300", "--keys", "300", "-o", "json", reports=True))
 
     def units(self):
-        """Units by name, as `dujiang status` knows them: the command line has the identity that takes."""
+        """Units by name, from `dujiang status`."""
         return json.loads(self.run("status", "-o", "json"))["units"]
 
     def home(self, unit):
         """Data center where a unit is at home."""
         return self.units()[unit]["unit"]["status"]["home"]
 
-    def wait_whole(self):
+    def wait_healthy(self):
         """Waits until every unit serves with all its replicas in the sync set."""
         deadline = time.monotonic() + READY_S
         while True:
             try:
-                missing = [name for name, view in self.units().items() if not _is_whole(view)]
+                missing = [name for name, view in self.units().items() if not _is_healthy(view)]
                 if not missing:
                     return
             except RuntimeError as failed:
                 missing = failed
             if time.monotonic() > deadline:
-                raise TimeoutError(f"not whole after {READY_S} s: {missing}")
+                raise TimeoutError(f"not healthy after {READY_S} s: {missing}")
             time.sleep(0.2)
 
     def kill(self, dc):
-        """Switches a data center off: every process of it is killed with SIGKILL and none started again."""
+        """Powers a data center off: the supervisor kills its processes and does not restart them."""
         marker = self._marker(dc)
         marker.parent.mkdir(parents=True, exist_ok=True)
         marker.touch()
 
     def revive(self, dc):
-        """Switches it on again."""
+        """Powers a data center on."""
         self._marker(dc).unlink()
 
     def _marker(self, dc):
@@ -109,12 +107,12 @@ class Dujiang:
         """A planned move."""
         self.run("move", unit, "--to", to)
 
-    def gateways(self, apart_from=None):
+    def gateways(self, exclude=None):
         """Addresses of the gateways, without that of one data center."""
         found = []
         for path in sorted(self.data.glob("dc/*/units.json")):
             places = json.loads(path.read_text())
-            if places["dc"] != apart_from:
+            if places["dc"] != exclude:
                 host, port = places["gateway"].removeprefix("https://").rsplit(":", 1)
                 found.append((host, int(port)))
         return found
@@ -146,14 +144,14 @@ class Dujiang:
         headers = {"Content-Type": "application/json", "Idempotency-Key": str(uuid.uuid4()), **self._authorization}
         url = f"https://{host}:{port}{path}"
         request = urllib.request.Request(url, json.dumps(body).encode(), headers, method=method)
-        with urllib.request.urlopen(request, timeout=30, context=self._tls) as answer:
-            return json.load(answer)
+        with urllib.request.urlopen(request, timeout=30, context=self._tls) as response:
+            return json.load(response)
 
-    def writer(self, account, apart_from):
-        """A probe's client: its gateway is not in the data center that is going to die, as for the peer's client."""
-        from probe import BankWriter  # It needs the driver of the peer's database, which not every benchmark has.
+    def writer(self, account, exclude):
+        """A factory of probe clients that avoid the gateway of the data center that will fail."""
+        from probe import BankWriter  # Imported p99_ms because it needs psycopg2.
 
-        gateways = self.gateways(apart_from)
+        gateways = self.gateways(exclude)
         return lambda number: BankWriter(gateways[number % len(gateways):] + gateways[:number % len(gateways)], account,
                                          self._tls, self._authorization)
 
@@ -167,28 +165,28 @@ class Dujiang:
                 ours = wanted in (process / "environ").read_bytes().split(b"\0") or str(self.data).encode() in words
                 name = (process / "comm").read_text().strip()
             except OSError:
-                continue  # ended meanwhile
+                continue  # the process exited
             if ours and not name.startswith(POSTGRES):
                 found.append((words[1].decode() if name == "dujiang" else name, int(process.name)))
         return found
 
     def memory(self):
-        """Memory of our own processes in KiB by kind: proportional shares, so shared pages count once."""
+        """Process count and proportional set size in KiB, by kind of process."""
         kinds = {}
         for kind, pid in self.processes():
-            if kind.startswith(OBSERVERS_OWN):
+            if kind.startswith(PROMETHEUS):
                 continue
             try:
                 rollup = pathlib.Path(f"/proc/{pid}/smaps_rollup").read_text()
             except OSError:
-                continue  # ended meanwhile
+                continue  # the process exited
             kib = int(re.search(r"^Pss:\s+(\d+)", rollup, re.MULTILINE).group(1))
             count, sum_kib = kinds.get(kind, (0, 0))
             kinds[kind] = (count + 1, sum_kib + kib)
         return kinds
 
 
-def _is_whole(view):
+def _is_healthy(view):
     spec, status = view["unit"]["spec"], view["unit"]["status"]
     report = view["replicas"][status["home"]]["report"] or {}
     state = report.get("state", {})

@@ -1,4 +1,4 @@
-"""The peer: Patroni with etcd from Debian, three nodes on loopback, synchronous mode, tuned as low as it accepts."""
+"""The failover baseline: three Patroni nodes with etcd on loopback, in synchronous mode with the lowest accepted timeouts."""
 
 import glob
 import json
@@ -33,13 +33,13 @@ READY_S = 120
 
 
 class Patroni:
-    """A cluster in a folder of its own, stopped and removed when left."""
+    """A cluster that is stopped and removed when the context exits."""
 
     def __init__(self):
         versions = sorted(glob.glob("/usr/lib/postgresql/*/bin"), key=lambda path: int(path.split("/")[4]))
         self._bin = versions[-1]
-        self._folder = pathlib.Path(tempfile.mkdtemp(prefix="dujiang-bench-patroni-"))
-        self._folder.chmod(0o755)
+        self._directory = pathlib.Path(tempfile.mkdtemp(prefix="dujiang-bench-patroni-"))
+        self._directory.chmod(0o755)
         self._processes = {}
 
     def __enter__(self):
@@ -57,10 +57,10 @@ class Patroni:
         if etcd:
             etcd.kill()
             etcd.wait()
-        shutil.rmtree(self._folder, ignore_errors=True)
+        shutil.rmtree(self._directory, ignore_errors=True)
 
     def _start(self):
-        etcd_data = self._folder / "etcd"
+        etcd_data = self._directory / "etcd"
         self._processes["etcd"] = subprocess.Popen(
             [
                 "etcd", "--name", "bench", "--data-dir", str(etcd_data),
@@ -71,12 +71,12 @@ class Patroni:
             stdout=self._log("etcd"), stderr=subprocess.STDOUT,
         )
         for number in range(len(HOSTS)):
-            home = self._folder / f"node-{number + 1}"
+            home = self._directory / f"node-{number + 1}"
             home.mkdir()
             shutil.chown(home, SYSTEM_USER, SYSTEM_USER)
             self._config(number).write_text(json.dumps(self._settings(number), indent=2))
             self.start_node(number)
-        self.wait_whole()
+        self.wait_healthy()
         with psycopg2.connect(**self._admin(self.primary())) as connection, connection.cursor() as cursor:
             cursor.execute("CREATE TABLE probe (id bigserial PRIMARY KEY, at timestamptz DEFAULT now())")
 
@@ -105,23 +105,23 @@ class Patroni:
             "postgresql": {
                 "listen": f"{host}:{POSTGRES_PORT}",
                 "connect_address": f"{host}:{POSTGRES_PORT}",
-                "data_dir": str(self._folder / f"node-{number + 1}" / "data"),
+                "data_dir": str(self._directory / f"node-{number + 1}" / "data"),
                 "bin_dir": self._bin,
-                "pgpass": str(self._folder / f"node-{number + 1}" / "pgpass"),
+                "pgpass": str(self._directory / f"node-{number + 1}" / "pgpass"),
                 "authentication": {
                     "superuser": role("postgres"),
                     "replication": role("replicator"),
                     "rewind": role("rewinder"),
                 },
-                "parameters": {"unix_socket_directories": str(self._folder / f"node-{number + 1}")},
+                "parameters": {"unix_socket_directories": str(self._directory / f"node-{number + 1}")},
             },
         }
 
     def _config(self, number):
-        return self._folder / f"node-{number + 1}.yml"
+        return self._directory / f"node-{number + 1}.yml"
 
     def _log(self, name):
-        return open(self._folder / f"{name}.log", "ab")
+        return open(self._directory / f"{name}.log", "ab")
 
     @staticmethod
     def _admin(host):
@@ -143,7 +143,7 @@ class Patroni:
         process = self._processes.pop(number, None)
         if process is None:
             return
-        data = self._folder / f"node-{number + 1}" / "data"
+        data = self._directory / f"node-{number + 1}" / "data"
         while True:
             pids = [pid for pid in _pids() if _cwd(pid) == str(data)]
             if process.poll() is None:
@@ -170,8 +170,8 @@ class Patroni:
         candidate = next(m["name"] for m in members if m["role"] == "sync_standby")
         body = json.dumps({"leader": leader, "candidate": candidate}).encode()
         request = urllib.request.Request(f"http://{self.primary()}:{REST_PORT}/switchover", body, method="POST")
-        with urllib.request.urlopen(request, timeout=60) as answer:
-            answer.read()
+        with urllib.request.urlopen(request, timeout=60) as response:
+            response.read()
 
     def primary(self):
         """Address of the primary."""
@@ -182,13 +182,13 @@ class Patroni:
         error = None
         for host in HOSTS:
             try:
-                with urllib.request.urlopen(f"http://{host}:{REST_PORT}/cluster", timeout=2) as answer:
-                    return json.load(answer)
+                with urllib.request.urlopen(f"http://{host}:{REST_PORT}/cluster", timeout=2) as response:
+                    return json.load(response)
             except (urllib.error.URLError, OSError) as failed:
                 error = failed
         raise error
 
-    def wait_whole(self):
+    def wait_healthy(self):
         """Waits until there is one primary, one synchronous standby and one further replica, all in step."""
         deadline = time.monotonic() + READY_S
         while True:
@@ -198,11 +198,11 @@ class Patroni:
                 fit = all(m["state"] in ("running", "streaming") and m.get("lag", 0) == 0 for m in members)
                 if roles == ["leader", "replica", "sync_standby"] and fit:
                     return
-                seen = members
+                stats = members
             except (urllib.error.URLError, OSError, KeyError) as failed:
-                seen = failed
+                stats = failed
             if time.monotonic() > deadline:
-                raise TimeoutError(f"Patroni is not whole after {READY_S} s: {seen}")
+                raise TimeoutError(f"Patroni is not healthy after {READY_S} s: {stats}")
             time.sleep(0.2)
 
     def writer(self, _number):

@@ -1,7 +1,4 @@
-"""The same kind of write probe for both sides: a few clients that each commit one small write after the other.
-
-What is measured is the longest time between two successful commits, whoever made them, around a fault or a switchover.
-"""
+"""Write probe for Dujiang and Patroni: a few clients commit small writes, and the longest gap between commits is the outage."""
 
 import http.client
 import json
@@ -15,9 +12,9 @@ import psycopg2
 CLIENTS = 4
 # Pause between two writes of a client: 4 clients make up to 100 writes per second together.
 PAUSE_S = 0.04
-# Pause after a failure. Nothing is gained by asking more often.
+# Pause after a failure.
 RETRY_S = 0.02
-# A client gives up on an answer after this; held requests are answered earlier.
+# Longer than the gateway holds a request.
 TIMEOUT_S = 12
 
 
@@ -49,7 +46,7 @@ class Probe:
                 writer.write()
                 self._successes.append(time.monotonic())
                 time.sleep(PAUSE_S)
-            except Exception as error:  # whatever the driver throws: for a probe it is all the same
+            except Exception as error:  # any driver error counts as a failed write
                 self._failures.append((time.monotonic(), repr(error)))
                 if writer:
                     writer.close()
@@ -88,7 +85,7 @@ class PostgresWriter:
             dbname=database,
             target_session_attrs="read-write",
             connect_timeout=2,
-            # A server that vanished without a word is noticed within the time a client waits for an answer.
+            # Detects a dead server within the client timeout.
             tcp_user_timeout=TIMEOUT_S * 1000,
         )
         self._connection.autocommit = True
@@ -121,10 +118,10 @@ class BankWriter:
         body = json.dumps({"amount": {"minor": 1, "currency": "CNY"}})
         headers = {"Content-Type": "application/json", "Idempotency-Key": str(uuid.uuid4()), **self._authorization}
         self._connection.request("POST", f"/v1/accounts/{self._account}/deposits", body, headers)
-        answer = self._connection.getresponse()
-        text = answer.read()
-        if answer.status != 201:
-            raise RuntimeError(f"{answer.status} {text[:200]!r}")
+        response = self._connection.getresponse()
+        text = response.read()
+        if response.status != 201:
+            raise RuntimeError(f"{response.status} {text[:200]!r}")
 
     def close(self):
         self._connection.close()

@@ -1,3 +1,4 @@
+/** Build and development server configuration. */
 import { readFileSync, writeFileSync } from 'node:fs';
 import { join } from 'node:path';
 import { gzipSync } from 'node:zlib';
@@ -5,10 +6,10 @@ import { svelte } from '@sveltejs/vite-plugin-svelte';
 import { marked } from 'marked';
 import { type Plugin, defineConfig } from 'vite';
 
-/** The workbench of a running platform, whose API the development server passes on. */
-const workbench = process.env['DUJIANG_WORKBENCH'] ?? 'http://127.0.1.1:7080';
+/** The running platform to which the development server proxies API requests. */
+const backend = process.env['DUJIANG_CONSOLE'] ?? 'http://127.0.1.1:7080';
 
-/** Runbooks are written as Markdown, and are pages when the console is built: nothing has to read Markdown in a browser. */
+/** Compiles Markdown runbooks to HTML. */
 const runbooks: Plugin = {
   name: 'runbooks',
   enforce: 'pre',
@@ -19,9 +20,9 @@ const runbooks: Plugin = {
   },
 };
 
-/** Files go over the network packed. They are packed once, here, as well as it can be done; who serves them only chooses. */
-const packed: Plugin = {
-  name: 'packed',
+/** Writes a gzip copy of each asset for the API server to serve. */
+const precompress: Plugin = {
+  name: 'precompress',
   writeBundle({ dir = '' }, files) {
     for (const file of Object.keys(files).map((name) => join(dir, name))) {
       writeFileSync(`${file}.gz`, gzipSync(readFileSync(file), { level: 9 }));
@@ -30,17 +31,17 @@ const packed: Plugin = {
 };
 
 export default defineConfig({
-  plugins: [runbooks, packed, svelte()],
+  plugins: [runbooks, precompress, svelte()],
   build: {
-    // Svelte 5 needs browsers of about this age; a bank's are rarely the newest.
-    target: ['chrome99', 'edge99', 'firefox101', 'safari15.4'],
-    // The page may style nothing and load nothing that stands in itself: every asset is a file.
+    // The oldest browsers with the constructed style sheets that the PromQL editor needs.
+    target: ['chrome99', 'edge99', 'firefox101', 'safari16.4'],
+    // The Content Security Policy forbids inline assets.
     assetsInlineLimit: 0,
     modulePreload: { polyfill: false },
   },
   server: {
-    // Runbooks are beside the console, not in it.
+    // The runbooks are in ../docs.
     fs: { allow: ['..'] },
-    proxy: Object.fromEntries(['/v1', '/api'].map((path) => [path, { target: workbench, changeOrigin: true }])),
+    proxy: Object.fromEntries(['/v1', '/api'].map((path) => [path, { target: backend, changeOrigin: true }])),
   },
 });

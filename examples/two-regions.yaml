@@ -1,10 +1,10 @@
-# Two regions, three data centers, all of them serving customers; one bank, three units.
+# Three active data centers in two regions, running the bank in three units. See docs/reference/manifest.md.
 #
-#   dujiang manifest check examples/two-regions.yaml      every mistake with its line
-#   dujiang up -f examples/two-regions.yaml               starts it all on this machine
+#   dujiang manifest check examples/two-regions.yaml      validates this file
+#   dujiang up -f examples/two-regions.yaml               starts the platform on this machine
 #
-# Each data center has a loopback network of its own, so that what would be three sites is three sets of
-# addresses here: gateway, agent and databases on the first address, application instances on the tenth.
+# Each data center is simulated by a loopback network: gateway, agent and databases listen on its first address,
+# application instances on its tenth.
 
 platform: two-regions
 
@@ -28,18 +28,18 @@ regions:
 
 applications:
   - name: bank
-    program: dujiang-bank
+    command: dujiang-bank
     data_centers: [chengdu-1, chengdu-2, guiyang-1]
     instances: 1
     port: 9000
-    args: [--cut-off, "22:00", --clearing, simulated, --bank-code, "402651000017"]  # days end at 22:00 in China; the other bank is simulated
-    routes:  # how a request tells whose it is; the first prefix that matches wins
+    args: [--cut-off, "22:00", --clearing, simulated, --bank-code, "402651000017"]  # cut-off in China Standard Time
+    routes:  # where a request carries its routing key; the first matching prefix wins
       - prefix: /v1/customers/
         key: { in: segment, form: hash }
       - prefix: /v1/accounts/
-        key: { in: segment, form: account }
+        key: { in: segment, form: { numeric: { length: 18, check_digit: iso7064-mod11-10 } } }
       - prefix: /v1/messages/
-        key: { in: segment, form: account }
+        key: { in: segment, form: { numeric: { length: 18, check_digit: iso7064-mod11-10 } } }
       - prefix: /v1/products/
         key: { in: segment, form: hash }
       - prefix: /v1/rates/
@@ -49,7 +49,22 @@ applications:
       - prefix: /
         key: { in: none }
 
-    # The names customers find the bank by: every site answers for them on its own address.
+    # Commands that drills and `dujiang up` run, and reports for the console. See docs/reference/hooks.md.
+    hooks:
+      workload: [dujiang-bank-tools, hook, workload]
+      checker: [dujiang-bank-tools, hook, checker]
+      loss_decoder: [dujiang-bank-tools, hook, loss-decoder]
+      smoke_test: [dujiang-bank-tools, hook, smoke-test]
+      token:
+        scopes: [accounts:read, accounts:open, customers:write, payments:write, cash:write, credit:write, corrections:write, holds:write, business-day:write, ledger:read]
+        claims: { principal_type: channel, member: "0000" }
+    reports:
+      token: { scopes: [ledger:read], claims: { principal_type: channel, member: "0000" } }
+      items:
+        - { name: business-days, title: { en: Business days, zh: 营业日 }, path: /v1/reports/business-days }
+        - { name: trial-balance, title: { en: Trial balance, zh: 试算平衡表 }, path: /v1/reports/trial-balance, parameters: [day] }
+
+    # Every gateway is an authoritative DNS server for these names.
     #   dig +short @127.0.11.1 -p 5300 www.bank.example
     dns:
       zone: bank.example
@@ -60,40 +75,38 @@ applications:
         chengdu: [127.0.11.0/24, 127.0.12.0/24]
         guiyang: [127.0.21.0/24]
 
-# A unit is a slice of customers with its own database. With durability `zero` a commit is acknowledged once a
-# replica in another data center has flushed it; three replicas keep a unit serving when one is lost.
+# A unit is a shard of customers with its own database. With synchronous durability (RPO 0), a commit is acknowledged
+# once a replica in another data center has flushed it. Three replicas keep a unit serving when one is lost.
 units:
   - name: unit-1
     application: bank
     home: chengdu-1
     replicas: [chengdu-1, chengdu-2, guiyang-1]
     slots: [0-5460]
-    durability: zero
+    durability: synchronous
     port: 5401
   - name: unit-2
     application: bank
     home: chengdu-2
     replicas: [chengdu-1, chengdu-2, guiyang-1]
     slots: [5461-10922]
-    durability: zero
+    durability: synchronous
     port: 5402
   - name: unit-3
     application: bank
     home: guiyang-1
     replicas: [chengdu-1, chengdu-2, guiyang-1]
     slots: [10923-16383]
-    durability: zero
+    durability: synchronous
     port: 5403
 
-# A unit goes on in another data center by itself whenever that loses nothing. Who wants a person to decide about a second failover
-# within ten minutes, or one onto a busy host, writes `failover: strict` beside its `durability`. With `production: true` above that is
-# what holds, unless a unit says `failover: automatic`.
+# A unit fails over automatically if that loses no data. With `failover: strict`, the default under `production: true`,
+# an operator must allow a second failover within ten minutes, or one to an overloaded host.
 
-# With `up --ha`: a third site that has a vote and nothing else, so that the loss of either region leaves a majority.
+# With `up --ha`, a witness at a third location preserves the etcd quorum when either region is lost.
 # witness: { name: xian, network: 127.0.31.0/24 }
 
-# The database of a unit with many customers wants more memory than the 64 MB it has if nothing is said: write
-# `buffers_mb: 4096` beside its `port`. A change is taken in by each database when it next starts.
+# A unit's `buffers_mb` sets PostgreSQL's shared buffers (default 64). It takes effect when a database next starts.
 
 # Gateways serve HTTPS with a certificate from the platform's CA, and the platform issues the bank's access tokens. See
 # docs/guides/authentication.md for your own certificates and OIDC provider.

@@ -1,9 +1,8 @@
 #!/usr/bin/env python3
-"""The gateway beside HAProxy: same threads, same instance, same requests, runs in turn.
+"""Compares the gateway with HAProxy in alternating runs with the same threads, upstream and requests.
 
-Both route by the header x-customer: slot = crc32 modulo 16384, slots to units by a table. Both speak mutual TLS to the instance, and plain HTTP to the clients. Prints requests/s and the
-99th percentile of each, the processor time each spends on a request (the figure that a busy machine disturbs
-least), and the ratios of the medians. Needs: haproxy, wrk, cargo.
+Both route by CRC-32 of the x-customer header, serve plain HTTP and use mutual TLS upstream. Prints throughput, p99 latency,
+CPU time per request (the minimum noisy measurement) and the ratios of the medians. Needs haproxy, wrk and cargo.
 
     bench/gateway/run.py [--runs 5] [--seconds 5] [--threads 2] [--connections 64] [--json FILE]
 """
@@ -42,12 +41,12 @@ frontend clients
     http-request set-header dujiang-epoch 1
     use_backend %[var(txn.unit)]
 backend unit-1
-    server instance 127.0.0.1:{instance} ssl verify required ca-file {folder}/authority.pem crt {folder}/gateway.pem
+    server instance 127.0.0.1:{instance} ssl verify required ca-file {directory}/authority.pem crt {directory}/gateway.pem
 backend unit-2
-    server instance 127.0.0.1:{instance} ssl verify required ca-file {folder}/authority.pem crt {folder}/gateway.pem
+    server instance 127.0.0.1:{instance} ssl verify required ca-file {directory}/authority.pem crt {directory}/gateway.pem
 """
 
-# wrk calls request() for each request; a customer of either unit in turn.
+# Cycles through customers of both units.
 WRK = """
 local requests = {}
 local next = 0
@@ -80,7 +79,7 @@ def wait_for(port):
 
 
 def build():
-    """Builds the gateway and the instance; returns the folder they are in."""
+    """Builds the gateway and the upstream, and returns their directory."""
     command = ["cargo", "build", "--release", "-p", "dujiang-gateway", "--examples"]
     subprocess.run(command, cwd=ROOT, check=True)
     target = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
@@ -92,15 +91,15 @@ def microseconds(text):
     return float(number) * {"us": 1, "ms": 1e3, "s": 1e6, "m": 6e7}[unit]
 
 
-def processor_seconds(process):
-    """What a process has used so far, all its threads together."""
+def cpu_seconds(process):
+    """User and system CPU time of all threads of a process."""
     fields = pathlib.Path(f"/proc/{process.pid}/stat").read_text().rsplit(")", 1)[1].split()
     return (int(fields[11]) + int(fields[12])) / os.sysconf("SC_CLK_TCK")
 
 
 @contextlib.contextmanager
 def running(command, port):
-    """A process that listens on a port, ended afterwards."""
+    """Runs a server for the duration of the context."""
     process = subprocess.Popen(command)
     try:
         wait_for(port)
@@ -113,10 +112,10 @@ def running(command, port):
 def measure(process, port, script, options):
     command = ["wrk", "-t", "2", "-c", str(options.connections), "-d", f"{options.seconds}s", "--latency",
                "-s", script, f"http://127.0.0.1:{port}"]
-    before = processor_seconds(process)
+    before = cpu_seconds(process)
     text = subprocess.run(command, check=True, capture_output=True, text=True).stdout
-    used = processor_seconds(process) - before
-    # At the start of a line: elsewhere "99%" is the end of some other share.
+    used = cpu_seconds(process) - before
+    # Anchored, because other percentages also end in "99%".
     p99 = re.search(r"^\s+99%\s+([0-9]\S+)$", text, re.MULTILINE)
     if not p99:
         sys.exit(f"wrk measured nothing:\n{text}")
@@ -125,7 +124,7 @@ def measure(process, port, script, options):
         sys.exit("\n".join(errors))
     rate = float(re.search(r"Requests/sec:\s+([0-9.]+)", text)[1])
     requests = int(re.search(r"(\d+) requests in", text)[1])
-    return {"requests_per_second": rate, "p99_us": microseconds(p99[1]), "processor_us": used / requests * 1e6}
+    return {"requests_per_second": rate, "p99_us": microseconds(p99[1]), "cpu_us": used / requests * 1e6}
 
 
 def main():
@@ -134,46 +133,45 @@ def main():
     parser.add_argument("--seconds", type=int, default=5)
     parser.add_argument("--threads", type=int, default=2)
     parser.add_argument("--connections", type=int, default=64)
-    parser.add_argument("--json", help="write all figures to this file")
+    parser.add_argument("--json", help="write all measurements to this file")
     options = parser.parse_args()
     programs = build()
-    with tempfile.TemporaryDirectory() as folder:
-        folder = pathlib.Path(folder)
+    with tempfile.TemporaryDirectory() as directory:
+        directory = pathlib.Path(directory)
         instance, gateway, haproxy = free_port(), free_port(), free_port()
-        (folder / "units.map").write_text("0:8191 unit-1\n8192:16383 unit-2\n")
-        (folder / "wrk.lua").write_text(WRK)
-        (folder / "haproxy.cfg").write_text(
-            HAPROXY.format(threads=options.threads, listen=haproxy, map=folder / "units.map", instance=instance,
-                           folder=folder))
+        (directory / "units.map").write_text("0:8191 unit-1\n8192:16383 unit-2\n")
+        (directory / "wrk.lua").write_text(WRK)
+        (directory / "haproxy.cfg").write_text(
+            HAPROXY.format(threads=options.threads, listen=haproxy, map=directory / "units.map", instance=instance,
+                           directory=directory))
         start = {
-            "gateway": [programs / "serve", f"127.0.0.1:{gateway}", f"127.0.0.1:{instance}", str(options.threads), folder],
-            "haproxy": ["haproxy", "-db", "-q", "-f", folder / "haproxy.cfg"],
+            "gateway": [programs / "serve", f"127.0.0.1:{gateway}", f"127.0.0.1:{instance}", str(options.threads), directory],
+            "haproxy": ["haproxy", "-db", "-q", "-f", directory / "haproxy.cfg"],
         }
         ports = {"gateway": gateway, "haproxy": haproxy}
         results = {name: [] for name in start}
-        with running([programs / "upstream", f"127.0.0.1:{instance}", folder], instance):
+        with running([programs / "upstream", f"127.0.0.1:{instance}", directory], instance):
             for run in range(options.runs):
-                # Who begins changes from run to run, so that a drift of the machine hits both. Each run has processes
-                # of its own: how the kernel places their threads on few cores is luck that lasts as long as they do.
+                # Alternate the order to cancel drift. Restart the processes, because thread placement biases a whole run.
                 for name in sorted(start, reverse=run % 2 == 1):
                     with running(start[name], ports[name]) as process:
                         warm_up = argparse.Namespace(connections=options.connections, seconds=1)
-                        measure(process, ports[name], folder / "wrk.lua", warm_up)
-                        result = measure(process, ports[name], folder / "wrk.lua", options)
+                        measure(process, ports[name], directory / "wrk.lua", warm_up)
+                        result = measure(process, ports[name], directory / "wrk.lua", options)
                     results[name].append(result)
                     print(f"run {run + 1} {name:8} {result['requests_per_second']:9.0f} requests/s   "
-                          f"p99 {result['p99_us'] / 1000:7.2f} ms   {result['processor_us']:5.1f} us of processor "
+                          f"p99 {result['p99_us'] / 1000:7.2f} ms   {result['cpu_us']:5.1f} us of CPU "
                           "per request", flush=True)
     median = {name: {key: statistics.median(run[key] for run in runs) for key in runs[0]}
               for name, runs in results.items()}
     ratio = {key: median["gateway"][key] / median["haproxy"][key] for key in median["gateway"]}
     print(f"\n{options.threads} threads, {options.connections} connections, medians of {options.runs} runs of "
           f"{options.seconds} s")
-    for name, figures in median.items():
-        print(f"{name:8} {figures['requests_per_second']:9.0f} requests/s   p99 {figures['p99_us'] / 1000:7.2f} ms   "
-              f"{figures['processor_us']:5.1f} us of processor per request")
+    for name, measurements in median.items():
+        print(f"{name:8} {measurements['requests_per_second']:9.0f} requests/s   p99 {measurements['p99_us'] / 1000:7.2f} ms   "
+              f"{measurements['cpu_us']:5.1f} us of CPU per request")
     print(f"gateway / haproxy: {ratio['requests_per_second']:.2f} x requests/s (more is better), "
-          f"{ratio['p99_us']:.2f} x p99, {ratio['processor_us']:.2f} x processor time (less is better)")
+          f"{ratio['p99_us']:.2f} x p99, {ratio['cpu_us']:.2f} x CPU time (less is better)")
     if options.json:
         pathlib.Path(options.json).write_text(json.dumps(
             {"options": vars(options), "runs": results, "medians": median, "ratios": ratio}, indent=2))

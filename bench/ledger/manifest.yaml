@@ -1,4 +1,4 @@
-# One unit with a synchronous standby: the pair that pgbench gets, too.
+# One unit with a synchronous standby: the same topology as the pgbench baseline.
 # Every request carries an access token. Remove `plain_http` to include client TLS, on both ends, in the measurement.
 platform: bench-ledger
 
@@ -17,17 +17,21 @@ regions:
 
 applications:
   - name: bank
-    program: dujiang-bank
+    command: dujiang-bank
     data_centers: [chengdu-1, chengdu-2]
     instances: 1
     port: 9000
+    hooks:
+      token:  # for the load generator
+        scopes: [accounts:read, payments:write, cash:write]
+        claims: { principal_type: channel, member: "0000" }
     routes:
       - prefix: /v1/customers/
         key: { in: segment, form: hash }
       - prefix: /v1/accounts/
-        key: { in: segment, form: account }
+        key: { in: segment, form: { numeric: { length: 18, check_digit: iso7064-mod11-10 } } }
       - prefix: /v1/messages/
-        key: { in: segment, form: account }
+        key: { in: segment, form: { numeric: { length: 18, check_digit: iso7064-mod11-10 } } }
       - prefix: /v1/members/
         key: { in: segment, form: hash }
       - prefix: /
@@ -39,6 +43,6 @@ units:
     home: chengdu-1
     replicas: [chengdu-1, chengdu-2]
     slots: [0-16383]
-    durability: zero
+    durability: synchronous
     port: 5401
     buffers_mb: 1024

@@ -1,4 +1,4 @@
-"""pgbench's side: a primary and a synchronous standby with given settings, made as the agent makes ours."""
+"""The pgbench baseline: a primary and a synchronous standby, configured like a unit's."""
 
 import glob
 import pathlib
@@ -14,7 +14,7 @@ READY_S = 120
 
 
 class Peer:
-    """Both servers run, with pgbench's tables in them, until it is left."""
+    """Runs both servers, initialized for pgbench, for the duration of the context."""
 
     def __init__(self, settings, scale):
         self._bin = sorted(glob.glob("/usr/lib/postgresql/*/bin"), key=lambda path: int(path.split("/")[4]))[-1]
@@ -92,7 +92,7 @@ class Peer:
             time.sleep(0.1)
 
     def tpcb(self, clients, seconds):
-        """Transactions of TPC-B, and how many there were per second."""
+        """Runs TPC-B and returns the number of transactions and their rate."""
         text = self._run("pgbench", "--builtin=tpcb-like", "--protocol=prepared", f"--client={clients}", "--jobs=2",
                          f"--time={max(1, round(seconds))}", "--no-vacuum", *self._at(PORT), "tpcb")
         done = int(re.search(r"transactions actually processed: (\d+)", text).group(1))

@@ -1,10 +1,10 @@
-"""The results for people: a page and its plots."""
+"""Renders the ledger benchmark's results as Markdown and SVG."""
 
 import json
 import math
 import statistics
 
-from processor import PARTS
+from cpu import PARTS
 
 COLOURS = ("#2a6f97", "#e07a1f", "#5c946e", "#8e6c8a", "#c9a227", "#777777")
 
@@ -19,20 +19,20 @@ def page(result):
 
 
 def table(head, rows):
-    """A table."""
+    """A Markdown table."""
     return ["| " + " | ".join(map(str, row)) + " |" for row in [head, ["---"] * len(head), *rows]]
 
 
 def rates(result):
-    """What was reached, beside what it is measured against."""
+    """Throughput against baselines and targets."""
     rows = [["pgbench TPC-B", f"{result['medians']['pgbench']:.0f}", "", "", "", ""]]
-    for figure in result["figures"]:
-        rows.append([figure["name"], figure["value"], figure["beside"] or "", figure["ratio"] or "", figure["aim"],
-                     "yes" if figure["met"] else "NO"])
+    for measurement in result["measurements"]:
+        rows.append([measurement["name"], measurement["value"], measurement["baseline"] or "", measurement["ratio"] or "", measurement["target"],
+                     "yes" if measurement["met"] else "NO"])
     lines = ["## Rates", "", result["machine"], "", "![rates](ledger.svg)", ""]
-    lines += table(["figure", "median", "beside", "ratio", "aim", "met"], rows)
-    lines += ["", "Processor time of one operation in microseconds, by process:", "", "![processor time](ledger-processor.svg)", ""]
-    cost = result["processor"]
+    lines += table(["measurement", "median", "baseline", "ratio", "target", "met"], rows)
+    lines += ["", "CPU time of one operation in microseconds, by process:", "", "![CPU time](ledger-cpu.svg)", ""]
+    cost = result["cpu"]
     lines += table(["", *PARTS, "all"], [[name, *each.values(), round(sum(each.values()), 1)] for name, each in cost.items()])
     lines += ["", "Settings of both sides:", ""]
     lines += table(["setting", "value"], result["settings"].items())
@@ -40,36 +40,36 @@ def rates(result):
 
 
 def growth(result):
-    """The same load on ever more accounts."""
+    """Throughput by number of accounts."""
     kinds = list(result["sizes"][0]["rates"])
     rows = [[f"{size['accounts']:,}", size["seed_s"], *(f"{size['rates'][kind]:.0f}" for kind in kinds)]
             for size in result["sizes"]]
-    least = [f"{min(size['rates'][kind] for size in result['sizes']) / result['sizes'][0]['rates'][kind]:.2f}" for kind in kinds]
+    minimum = [f"{min(size['rates'][kind] for size in result['sizes']) / result['sizes'][0]['rates'][kind]:.2f}" for kind in kinds]
     lines = ["## Growth", "", result["machine"], "", "![growth](ledger-growth.svg)", "",
-             "Per second; the last row is the lowest rate as a part of that with the fewest accounts (aim: 0.8).", ""]
-    return lines + table(["accounts", "seconds to seed", *kinds], [*rows, ["", "", *least]])
+             "Per second; the last row is the lowest rate relative to that with the fewest accounts (target: 0.8).", ""]
+    return lines + table(["accounts", "seconds to seed", *kinds], [*rows, ["", "", *minimum]])
 
 
 def units(result):
-    """One unit and two."""
+    """Throughput of one unit and of two."""
     rows = [[kind, f"{one:.0f}", f"{two:.0f}", f"{two / one:.2f}", "1.6", "yes" if two / one >= 1.6 else "NO"]
             for kind, (one, two) in result["rates"].items()]
-    return ["## Two units", "", result["machine"], ""] + table(["figure", "one", "two", "ratio", "aim", "met"], rows)
+    return ["## Two units", "", result["machine"], ""] + table(["measurement", "one", "two", "ratio", "target", "met"], rows)
 
 
 def plots(result):
-    """Files by name."""
+    """SVG documents by file name."""
     found = {}
     if "rates" in result:
         found["ledger.svg"] = bars({name: [values] for name, values in result["rates"]["runs"].items() if "ms" not in name}, "/s")
-        found["ledger-processor.svg"] = stacks(result["rates"]["processor"])
+        found["ledger-cpu.svg"] = stacks(result["rates"]["cpu"])
     if "growth" in result:
         found["ledger-growth.svg"] = curves(result["growth"]["sizes"])
     return found
 
 
 def svg(width, height, lines):
-    """A drawing."""
+    """An SVG document."""
     head = f'<svg xmlns="http://www.w3.org/2000/svg" width="{width}" height="{height}" font-family="sans-serif" font-size="13">'
     return "\n".join([head, f'<rect width="{width}" height="{height}" fill="white"/>', *lines, "</svg>", ""])
 
@@ -90,7 +90,7 @@ def bars(runs, unit):
 
 
 def stacks(cost):
-    """Processor time by process, of what takes the most of it first."""
+    """Stacked bars of CPU time by component."""
     left, height, width = 250, 34, 760
     scale = (width - left - 90) / max(sum(each.values()) for each in cost.values())
     lines = []
@@ -109,7 +109,7 @@ def stacks(cost):
 
 
 def curves(sizes):
-    """Rates over the number of accounts, each as a part of the first."""
+    """Throughput by number of accounts, relative to the smallest size."""
     width, height, left, bottom = 620, 300, 60, 250
     first, last = (math.log10(sizes[at]["accounts"]) for at in (0, -1))
     place = lambda size: left + (math.log10(size["accounts"]) - first) / max(last - first, 1e-9) * (width - left - 170)

@@ -1,15 +1,15 @@
 #!/usr/bin/python3
-"""The ledger beside pgbench: transfers per second through the bank, and TPC-B on the same PostgreSQL, in turn.
+"""Compares the bank's transfer throughput with pgbench TPC-B on identically configured PostgreSQL servers.
 
-Both have one primary and one synchronous standby on this machine, with the same settings, which are shown. pgbench runs
-TPC-B with prepared statements over a Unix socket, once with 8, 16 and 32 clients in each round; its best counts. Ours goes
-over HTTP through gateway and bank. Rounds alternate; the figures are medians. Results: bench/results/ledger*.{json,md,svg}.
+Both have a primary and a synchronous standby. pgbench uses prepared statements over a Unix socket; the best of 8, 16 and
+32 clients counts. The bank is called over HTTP through the gateway. Rounds alternate, and medians are written to
+bench/results/ledger*.{json,md,svg}.
 
     bench/ledger/run.py [rates] [growth] [units] [--rounds 3] [--seconds 10] [--accounts 100000] [--sizes 100000,1000000]
 
-    rates   every kind of load beside pgbench, and the processor time each process spends on it
-    growth  the same load on ever more accounts
-    units   one unit, and two at the same time
+    rates   throughput and CPU time of every workload, against pgbench
+    growth  throughput by number of accounts
+    units   one unit against two
 """
 
 import argparse
@@ -29,18 +29,18 @@ sys.path[:0] = [str(HERE), str(HERE.parent)]
 
 from dujiang import Dujiang  # noqa: E402
 from peer import Peer  # noqa: E402
-from processor import Meter  # noqa: E402
+from cpu import CpuTimer  # noqa: E402
 import report  # noqa: E402
 
 PGBENCH_CLIENTS = (8, 16, 32)
-# So long nothing is vacuumed before anything is measured: autovacuum looks once a minute at what was seeded.
+# Required time without an autovacuum worker after seeding; the launcher wakes once a minute.
 SETTLED_S, SETTLING_S_MAX = 70, 900
 WARMING_S = 10
-# What is copied from our primary's configuration to the peer's, and shown.
+# Settings copied from the unit's primary to the baseline.
 SETTINGS = ("shared_buffers", "fsync", "full_page_writes", "wal_level", "synchronous_commit", "wal_buffers", "max_wal_size",
             "checkpoint_timeout", "checkpoint_completion_target", "max_connections", "wal_keep_size", "max_wal_senders",
             "max_replication_slots", "hot_standby", "wal_compression", "backend_flush_after", "max_parallel_workers_per_gather")
-# name, kind of load, connections, what it is measured against, least ratio to it (or least number)
+# name, workload, connections, baseline, minimum ratio (or minimum rate)
 KINDS = [
     ("bulk transfers", "bulk", 8, "pgbench", 10.0),
     ("bulk, one hot account", "hot-bulk", 8, "bulk transfers", 0.7),
@@ -48,10 +48,10 @@ KINDS = [
     ("single, one hot account", "hot", 512, "single transfers", 0.7),
     ("balance reads", "reads", 256, None, 15_000),
 ]
-# Of the peak of single transfers, while the 99th percentile is taken; and the most that one may be.
+# Fraction of peak throughput at which p99 latency is measured, and its target.
 PACE, P99_MS_MAX = 0.7, 50
 GROWTH = [kind for kind in KINDS if kind[1] in ("bulk", "transfers", "reads")]
-# A unit has memory for what it shall hold in the end.
+# Shared buffers are sized for the final number of accounts.
 BUFFERS_MB, GROWN_BUFFERS_MB = 1024, 4096
 SECOND_UNIT = """
   - name: unit-2
@@ -59,7 +59,7 @@ SECOND_UNIT = """
     home: chengdu-2
     replicas: [chengdu-1, chengdu-2]
     slots: [8192-16383]
-    durability: zero
+    durability: synchronous
     port: 5402
     buffers_mb: 1024
 """
@@ -79,11 +79,11 @@ def main():
     if unknown := set(args.parts) - set(parts):
         parser.error(f"there is no part {', '.join(unknown)}")
     args.results.mkdir(exist_ok=True)
-    kept = args.results / "ledger.json"
+    results_file = args.results / "ledger.json"
     for name in args.parts or parts:
         measured = {"machine": machine(), **parts[name](args)}
-        result = {**(json.loads(kept.read_text()) if kept.exists() else {}), name: measured}
-        kept.write_text(json.dumps(result, indent=1) + "\n")
+        result = {**(json.loads(results_file.read_text()) if results_file.exists() else {}), name: measured}
+        results_file.write_text(json.dumps(result, indent=1) + "\n")
         (args.results / "ledger.md").write_text(report.page(result))
         for file, text in report.plots(result).items():
             (args.results / file).write_text(text)
@@ -91,7 +91,7 @@ def main():
 
 
 def rates(args):
-    """Rounds of both sides in turn."""
+    """Alternating rounds of the bank and pgbench."""
     runs = {name: [] for name in ["pgbench", *(kind[0] for kind in KINDS), "ms at 70 %"]}
     spent = {}
     with Bank() as ours, Peer(ours.settings, args.scale) as peer:
@@ -100,59 +100,59 @@ def rates(args):
             for side in ("peer", "ours") if number % 2 == 0 else ("ours", "peer"):
                 if side == "peer":
                     runs["pgbench"].append(tpcb(peer, args.seconds, spent))
-                    say(f"  round {number + 1}: pgbench {runs['pgbench'][-1]:.0f}/s")
+                    progress(f"  round {number + 1}: pgbench {runs['pgbench'][-1]:.0f}/s")
                     continue
                 for name, kind, connections, _, _ in KINDS:
-                    seen, each = ours.load(kind, connections, args.seconds)
-                    runs[name].append(seen["per_second"])
+                    stats, each = ours.load(kind, connections, args.seconds)
+                    runs[name].append(stats["per_second"])
                     spent.setdefault(name, []).append(each)
-                    say(f"  round {number + 1}: {name} {seen}")
+                    progress(f"  round {number + 1}: {name} {stats}")
                 pace = PACE * runs["single transfers"][-1]
-                seen, _ = ours.load("transfers", 256, args.seconds, pace)
-                runs["ms at 70 %"].append(seen["p99_ms"])
-                say(f"  round {number + 1}: at {pace:.0f}/s {seen}")
+                stats, _ = ours.load("transfers", 256, args.seconds, pace)
+                runs["ms at 70 %"].append(stats["p99_ms"])
+                progress(f"  round {number + 1}: at {pace:.0f}/s {stats}")
     median = {name: statistics.median(values) for name, values in runs.items()}
-    figures = [figure(name, median, beside, least) for name, _, _, beside, least in KINDS]
-    late = median["ms at 70 %"]
-    figures.append({"name": "single transfers at 70 % of the peak, 99th percentile", "value": f"{late} ms", "beside": None,
-                    "ratio": None, "aim": f"under {P99_MS_MAX} ms", "met": late < P99_MS_MAX})
-    processor = {name: {part: statistics.median(one[part] for one in each) for part in each[0]} for name, each in spent.items()}
-    return {"figures": figures, "medians": median, "runs": runs, "processor": processor, "settings": ours.settings}
+    measurements = [measurement(name, median, baseline, minimum) for name, _, _, baseline, minimum in KINDS]
+    p99_ms = median["ms at 70 %"]
+    measurements.append({"name": "single transfers at 70 % of the peak, p99 latency", "value": f"{p99_ms} ms", "baseline": None,
+                    "ratio": None, "target": f"under {P99_MS_MAX} ms", "met": p99_ms < P99_MS_MAX})
+    cpu = {name: {part: statistics.median(one[part] for one in each) for part in each[0]} for name, each in spent.items()}
+    return {"measurements": measurements, "medians": median, "runs": runs, "cpu": cpu, "settings": ours.settings}
 
 
 def tpcb(peer, seconds, spent):
-    """The best rate of TPC-B, and what a transaction of it costs."""
+    """Returns the best TPC-B rate and records its CPU time."""
     found = []
     for clients in PGBENCH_CLIENTS:
-        with Meter(peer.data, "/standby") as meter:
+        with CpuTimer(peer.data, "/standby") as timer:
             done, rate = peer.tpcb(clients, seconds)
-        found.append((rate, meter.each(done)))
+        found.append((rate, timer.each(done)))
     rate, each = max(found, key=lambda one: one[0])
     spent.setdefault("pgbench", []).append(each)
     return rate
 
 
-def figure(name, median, beside, least):
-    """A rate, what it is measured against, and whether it is enough."""
-    ratio = median[name] / median[beside] if beside else None
-    return {"name": name, "value": f"{median[name]:.0f}/s", "beside": beside, "ratio": ratio and round(ratio, 2),
-            "aim": f"{least:g} times" if beside else f"{least:,}/s", "met": (ratio or median[name]) >= least}
+def measurement(name, median, baseline, minimum):
+    """A rate with its baseline and target."""
+    ratio = median[name] / median[baseline] if baseline else None
+    return {"name": name, "value": f"{median[name]:.0f}/s", "baseline": baseline, "ratio": ratio and round(ratio, 2),
+            "target": f"{minimum:g} times" if baseline else f"{minimum:,}/s", "met": (ratio or median[name]) >= minimum}
 
 
 def growth(args):
-    """The same load on ever more accounts, in one bank that grows."""
+    """Measures throughput while one bank grows."""
     sizes = []
     with Bank(buffers_mb=GROWN_BUFFERS_MB) as ours:
         for accounts in map(int, args.sizes.split(",")):
-            began = time.monotonic()
+            started_at = time.monotonic()
             ours.seed(accounts)
-            size = {"accounts": accounts, "seed_s": round(time.monotonic() - began), "rates": {}}
+            size = {"accounts": accounts, "seed_s": round(time.monotonic() - started_at), "rates": {}}
             runs = {kind[0]: [] for kind in GROWTH}
             for _ in range(args.rounds):
                 for name, kind, connections, _, _ in GROWTH:
                     runs[name].append(ours.load(kind, connections, args.seconds)[0]["per_second"])
             size["rates"] = {name: statistics.median(values) for name, values in runs.items()}
-            say(f"  {size}")
+            progress(f"  {size}")
             sizes.append(size)
     return {"sizes": sizes}
 
@@ -167,12 +167,12 @@ def units(args):
                 one = ours.load(kind, connections, args.seconds)[0]["per_second"]
                 both = sum(ours.load_both(kind, connections // 2, args.seconds))
                 runs.setdefault(name, []).append((one, both))
-                say(f"  {name}: one unit {one:.0f}/s, two {both:.0f}/s")
+                progress(f"  {name}: one unit {one:.0f}/s, two {both:.0f}/s")
     return {"rates": {name: [statistics.median(side) for side in zip(*pairs)] for name, pairs in runs.items()}}
 
 
 class Bank(Dujiang):
-    """Our side: a platform with one unit, or two, and accounts in them."""
+    """A platform with one or two bank units."""
 
     def __init__(self, second=False, buffers_mb=BUFFERS_MB):
         super().__init__()
@@ -193,29 +193,29 @@ class Bank(Dujiang):
 
     def _start(self):
         self.up()
-        self.wait_whole()
+        self.wait_healthy()
         conf = next(self.data.glob("dc/chengdu-1/units/*/conf/postgresql.conf")).read_text()
         found = dict(re.findall(r"^(\w+) = '(.*)'$", conf, re.MULTILINE))
         self.settings = {name: found[name] for name in SETTINGS}
 
     def seed(self, accounts):
-        """Adds what is missing to so many accounts; remembers their numbers."""
+        """Seeds up to `accounts` accounts and stores their numbers."""
         for home in self._homes:
-            folder = self.data / "dc" / home
+            directory = self.data / "dc" / home
             command = [self.program.with_name("dujiang-bank"), "seed", "--accounts", str(accounts), "--secret", self.data / "secret",
-                       "--units", folder / "units.json", "--identity", folder / "identity" / "application-bank.pem"]
+                       "--units", directory / "units.json", "--identity", directory / "identity" / "application-bank.pem"]
             with open(self._numbers(home), "ab") as numbers:
                 subprocess.run(command, check=True, stdout=numbers)
         self._settle()
-        # After a checkpoint the first change of a page writes all of it to the log: let that be over for most of them.
+        # Warm up past the full-page writes that follow a checkpoint.
         self.load("bulk", 8, WARMING_S)
 
     def _settle(self):
-        """Waits until what was seeded is vacuumed: that is no cost of a transfer."""
-        deadline, calm = time.monotonic() + SETTLING_S_MAX, time.monotonic()
-        while time.monotonic() < min(calm + SETTLED_S, deadline):
+        """Waits for autovacuum to finish with the seeded rows."""
+        deadline, idle_since = time.monotonic() + SETTLING_S_MAX, time.monotonic()
+        while time.monotonic() < min(idle_since + SETTLED_S, deadline):
             if subprocess.run(["pgrep", "--full", "^postgres: .*autovacuum worker"], stdout=subprocess.DEVNULL, check=False).returncode == 0:
-                calm = time.monotonic()
+                idle_since = time.monotonic()
             time.sleep(0.2)
 
     def _numbers(self, home):
@@ -223,14 +223,15 @@ class Bank(Dujiang):
 
     def _saturate(self, home, kind, connections, seconds, *pace):
         gateway = json.loads((self.data / "dc" / home / "units.json").read_text())["gateway"]
-        command = [self.program.with_name("examples") / "saturate", kind, self.data, gateway, self._numbers(home), connections, seconds, *pace]
+        command = [self.program.with_name("dujiang-bank-tools"), "saturate", "--data", self.data, kind, gateway,
+                   self._numbers(home), connections, seconds, *pace]
         return subprocess.Popen([str(word) for word in command], stdout=subprocess.PIPE, text=True)
 
     def load(self, kind, connections, seconds, *pace):
-        """What the first unit does under load, and what one operation costs each process."""
-        with Meter(self.data, "/chengdu-2/") as meter:
-            seen = result(self._saturate(self._homes[0], kind, connections, seconds, *pace))
-        return seen, meter.each(seen["done"])
+        """Loads the first unit. Returns the statistics and the CPU time per operation."""
+        with CpuTimer(self.data, "/chengdu-2/") as timer:
+            stats = result(self._saturate(self._homes[0], kind, connections, seconds, *pace))
+        return stats, timer.each(stats["done"])
 
     def load_both(self, kind, connections, seconds):
         """Rates of all units under load at the same time."""
@@ -239,23 +240,23 @@ class Bank(Dujiang):
 
 
 def result(client):
-    """What the load generator prints, with its rate."""
+    """The load generator's statistics, with the rate added."""
     text, _ = client.communicate()
     if client.returncode != 0:
         raise RuntimeError("the load generator failed")
-    seen = json.loads(text)
-    return {**seen, "per_second": seen["done"] / seen["seconds"]}
+    stats = json.loads(text)
+    return {**stats, "per_second": stats["done"] / stats["seconds"]}
 
 
 def machine():
-    """Where and when."""
+    """Time, hardware and kernel of this run."""
     cpu = re.search(r"model name\s*: (.*)", pathlib.Path("/proc/cpuinfo").read_text())
     now = time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime())
     return f"{now}, {os.cpu_count()} cores of {cpu.group(1) if cpu else 'unknown'}, {os.uname().sysname} {os.uname().release}"
 
 
-def say(text):
-    """Progress."""
+def progress(text):
+    """Prints progress to stderr."""
     print(text, file=sys.stderr, flush=True)
 
 

@@ -1,3 +1,4 @@
+/** Entry point: mounts the application and loads the global styles. */
 import { mount } from 'svelte';
 import App from './App.svelte';
 import './style/tokens.css';

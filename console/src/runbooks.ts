@@ -1,7 +1,7 @@
-/** What to do about alerts. They are part of the page, because they are needed most when nothing else answers. */
+/** Alert runbooks, bundled at build time so that they are available during an outage. */
 const files = import.meta.glob<string>('../../docs/runbooks/*.md', { eager: true, import: 'default' });
 
-/** As HTML, by name. The text is the platform's own and was there when the console was built. */
+/** Trusted HTML by alert name. */
 export const runbooks = new Map(
   Object.entries(files).map(([path, html]) => [path.replace(/^.*\/(.+)\.md$/, '$1'), html]),
 );

@@ -1,21 +1,21 @@
-/** Light or dark: as the system says, until a person says otherwise. */
+/** The color theme: the system preference, unless the user overrides it. */
 export type Theme = 'light' | 'dark';
 
 const KEY = 'dujiang.theme';
 const system = matchMedia('(prefers-color-scheme: dark)');
-const ofSystem = (): Theme => (system.matches ? 'dark' : 'light');
-const chosen = () => localStorage.getItem(KEY) as Theme | null;
+const systemTheme = (): Theme => (system.matches ? 'dark' : 'light');
+const stored = () => localStorage.getItem(KEY) as Theme | null;
 
-let current = $state<Theme>(chosen() ?? ofSystem());
-system.addEventListener('change', () => (current = chosen() ?? ofSystem()));
+let current = $state<Theme>(stored() ?? systemTheme());
+system.addEventListener('change', () => (current = stored() ?? systemTheme()));
 
 export const theme = {
   get current() {
     return current;
   },
-  /** Choosing what the system says follows the system again. */
+  /** Selecting the system's theme removes the override. */
   set current(next: Theme) {
-    if (next === ofSystem()) localStorage.removeItem(KEY);
+    if (next === systemTheme()) localStorage.removeItem(KEY);
     else localStorage.setItem(KEY, next);
     current = next;
   },

@@ -1,64 +1,40 @@
-import { silenceOf } from '../model/alert';
-import { Reading } from '../reading.svelte';
-import { call, get } from './http';
-import { live } from './live.svelte';
-import { type Alert, type Labels, type RuleGroup, type Silence, type Told, ask } from './observe';
+/** Alerts from Prometheus and silences from Alertmanager, polled once for all pages. */
 
-/** Rules are judged as often. */
-const EVERY_MS = 10_000;
+const fetchRules = async () => (await prometheus<{ groups: RuleGroup[] }>('rules', { type: 'alert' })).groups;
 
-interface Silenced {
-  silences: Silence[];
-  told: Told[];
+async function fetchSilences() {
+  const [silences, received] = await Promise.all([get<Silence[]>('/api/v2/silences'), get<AlertmanagerAlert[]>('/api/v2/alerts')]);
+  return { silences: silences.filter(({ status }) => status.state !== 'expired'), received };
 }
 
-/** What the platform's rules find, for the page about it and for the number beside its name; and what is silenced of it. */
-class Alerts {
-  readonly reading = new Reading<RuleGroup[]>();
-  readonly silenced = new Reading<Silenced>();
+class AlertStore {
+  readonly rules = new Query<RuleGroup[]>();
+  readonly alertmanager = new Query<Awaited<ReturnType<typeof fetchSilences>>>();
+  readonly firing = $derived(activeAlerts(this.rules.value ?? [], 'firing'));
 
-  /** Asks again and again until the answer is called. */
-  follow(): () => void {
-    const look = () => {
-      if (!document.hidden) this.look();
-    };
-    look();
-    const timer = setInterval(look, EVERY_MS);
-    document.addEventListener('visibilitychange', look);
-    return () => {
-      clearInterval(timer);
-      document.removeEventListener('visibilitychange', look);
-      this.reading.forget();
-      this.silenced.forget();
-    };
+  /** Polls until the returned function is called. */
+  start(): () => void {
+    const stops = [this.rules.poll(SCRAPE_INTERVAL_MS, fetchRules), this.alertmanager.poll(SCRAPE_INTERVAL_MS, fetchSilences)];
+    return () => stops.forEach((stop) => stop());
   }
 
-  /** The silence by which nobody is told of an alert, if there is one. */
   silenceOf(alert: Alert): Silence | undefined {
-    return this.silenced.value ? silenceOf(alert, this.silenced.value.silences, this.silenced.value.told) : undefined;
+    const { silences = [], received = [] } = this.alertmanager.value ?? {};
+    return findSilence(alert, silences, received);
   }
 
-  /** Tells nobody of alerts with these labels. */
-  async silence(labels: Labels, ms: number, comment: string) {
+  /** Silences the alerts with these labels. The server sets `createdBy`. */
+  async silence(labels: Labels, durationMs: number, comment: string) {
     const matchers = Object.entries(labels).map(([name, value]) => ({ name, value, isRegex: false }));
-    const [startsAt, endsAt] = [live.now, live.now + ms].map((at) => new Date(at).toISOString());
-    // The control plane puts in who asks.
-    await call('POST', '/api/v2/silences', { matchers, startsAt, endsAt, comment, createdBy: '' });
-    this.look();
+    const [startsAt, endsAt] = [live.now, live.now + durationMs].map((at) => new Date(at).toISOString());
+    await send('POST', '/api/v2/silences', { matchers, startsAt, endsAt, comment });
+    void this.alertmanager.load(fetchSilences);
   }
 
-  async end(silence: Silence) {
-    await call('DELETE', `/api/v2/silence/${encodeURIComponent(silence.id)}`);
-    this.look();
-  }
-
-  private look() {
-    void this.reading.read(async () => (await ask<{ groups: RuleGroup[] }>('rules', { type: 'alert' })).groups);
-    void this.silenced.read(async () => {
-      const [silences, told] = await Promise.all([get<Silence[]>('/api/v2/silences'), get<Told[]>('/api/v2/alerts')]);
-      return { silences: silences.filter(({ status }) => status.state !== 'expired'), told };
-    });
+  async expire(silence: Silence) {
+    await send('DELETE', `/api/v2/silence/${encodeURIComponent(silence.id)}`);
+    void this.alertmanager.load(fetchSilences);
   }
 }
 
-export const alerts = new Alerts();
+export const alerts = new AlertStore();

@@ -1,7 +1,6 @@
-/** Lives as long as a window of the console is open, and is met by each of them. */
-import { Broadcast } from './broadcast';
+/** Shared worker that holds the event connections of all tabs. */
 
-const all = new Broadcast();
+const broadcast = new Broadcast();
 addEventListener('connect', (event) => {
-  for (const port of (event as MessageEvent).ports) all.meet(port);
+  for (const port of (event as MessageEvent).ports) broadcast.accept(port);
 });

@@ -1,72 +1,68 @@
-import { isAttended } from './attended';
-import type { Problem } from './types';
+/** HTTP client for the API server: JSON, CSRF tokens, timeouts and RFC 9457 errors. */
 
-/** The API said no, or could not be asked. */
-export class Refusal extends Error {
-  constructor(readonly problem: Problem) {
+/** Problem details from the server, or from the console itself with status 0. */
+export type ErrorDetails = Omit<Problem, 'type'>;
+
+/** A failed request. */
+export class ApiError extends Error {
+  constructor(readonly problem: ErrorDetails) {
     super(problem.detail || problem.title);
   }
 }
 
-/** What stands for a problem document where there is none: nobody answered, or something between here and there did. */
-const noAnswer: Problem = { code: 'console.no_answer', title: 'no answer', status: 0 };
+/** Maintained by the session store. */
+export const credentials = { csrf: '', onUnauthorized: () => {} };
 
-/** What every request needs to know of the session; the session keeps it up to date. */
-export const credentials = { csrf: '', refused: () => {} };
+/** The write timeout exceeds the server's own 20 s. */
+const TIMEOUT_MS = { read: 5_000, write: 25_000 };
+const READ_ATTEMPTS = 3;
 
-/** Nobody waits longer for something to read; a change may take the platform's own 20 s. */
-const WAIT_MS = { read: 5_000, change: 25_000 };
-
-export async function call<T>(method: string, path: string, body?: unknown, headers: HeadersInit = {}, waitMs?: number): Promise<T> {
-  return (await answerTo<T>(method, path, body, headers, waitMs)).value;
-}
-
-/** What is answered, and how old it is: some of it is kept for others who ask the same. */
-async function answerTo<T>(
+/** Returns the decoded response and its `Age` header. Throws `ApiError`. */
+export async function fetchJson<T>(
   method: string,
   path: string,
-  body?: unknown,
-  headers: HeadersInit = {},
-  waitMs = method === 'GET' ? WAIT_MS.read : WAIT_MS.change,
+  options: { body?: unknown; headers?: HeadersInit; timeoutMs: number },
 ): Promise<{ value: T; ageMs: number }> {
-  const all = new Headers(headers);
-  if (method !== 'GET') all.set('x-csrf-token', credentials.csrf);
-  if (!isAttended()) all.set('dujiang-unattended', '1');
-  if (body !== undefined) all.set('content-type', 'application/json');
-  const signal = AbortSignal.timeout(waitMs);
-  const init: RequestInit = { method, headers: all, signal, ...(body !== undefined && { body: JSON.stringify(body) }) };
-  const response = await fetch(path, init).catch(() => {
-    throw new Refusal(noAnswer);
+  const headers = new Headers(options.headers);
+  const body = options.body === undefined ? null : JSON.stringify(options.body);
+  if (method !== 'GET') headers.set('x-csrf-token', credentials.csrf);
+  if (!isUserActive()) headers.set('dujiang-unattended', '1');
+  if (body) headers.set('content-type', 'application/json');
+  const unreachable = { code: 'console.unreachable', title: '', status: 0 };
+  const response = await fetch(path, { method, headers, body, signal: AbortSignal.timeout(options.timeoutMs) }).catch(() => {
+    throw new ApiError(unreachable);
   });
-  // What is no JSON comes from somebody in between, such as a page to sign in somewhere else.
-  const answer = await response.text().then((text) => (text ? JSON.parse(text) : undefined)).catch(() => null);
-  if (response.ok && answer !== null) return { value: answer as T, ageMs: Number(response.headers.get('age')) * 1_000 };
-  const problem = answer ?? { ...noAnswer, status: response.status };
-  // Who asks for the session finds out by that answer.
-  const isRefused = problem.code === 'session.required' || problem.code === 'password.expired';
-  if (isRefused && path !== '/v1/session') credentials.refused();
-  throw new Refusal(problem as Problem);
+  // A body that is not JSON comes from a proxy.
+  const json = await response.text().then((text) => (text ? JSON.parse(text) : undefined)).catch(() => null);
+  if (response.ok && json !== null) return { value: json as T, ageMs: Number(response.headers.get('age')) * 1_000 };
+  const problem: ErrorDetails = json ?? { ...unreachable, status: response.status };
+  if (['session.required', 'password.expired'].includes(problem.code) && path !== '/v1/session') credentials.onUnauthorized();
+  throw new ApiError(problem);
 }
 
-/** A read that nobody answers is asked again: a server may have stood still for a moment, or another one leads now. */
-const READS = 3;
+/** Sends a write request once. */
+export async function send<T>(method: string, path: string, body?: unknown, headers: HeadersInit = {}): Promise<T> {
+  return (await fetchJson<T>(method, path, { body, headers, timeoutMs: TIMEOUT_MS.write })).value;
+}
 
-/** `waitMs` is for what takes long to work out; that is asked once. */
-export async function get<T>(path: string, waitMs?: number): Promise<T> {
-  for (let left = waitMs === undefined ? READS : 1; ; left--) {
+/** Sends a GET request and retries it without a response. Expensive requests set `timeoutMs` and are not retried. */
+export async function get<T>(path: string, timeoutMs?: number): Promise<T> {
+  for (let attempt = 1; ; attempt++) {
     try {
-      return await call<T>('GET', path, undefined, {}, waitMs);
+      return (await fetchJson<T>('GET', path, { timeoutMs: timeoutMs ?? TIMEOUT_MS.read })).value;
     } catch (error) {
-      const isUnanswered = error instanceof Refusal && error.problem.code === noAnswer.code;
-      if (!isUnanswered || left === 1) throw error;
+      const retryable = error instanceof ApiError && error.problem.code === 'console.unreachable';
+      if (!retryable || timeoutMs || attempt === READ_ATTEMPTS) throw error;
     }
   }
 }
 
-/** The same once, of what takes long to work out and so may have been worked out for somebody else. */
-export const getAged = <T>(path: string, waitMs: number) => answerTo<T>('GET', path, undefined, {}, waitMs);
+/** Like `get`, but returns `null` for 404. */
+export const getOptional = <T>(path: string) =>
+  get<T>(path).catch((error) => (error instanceof ApiError && error.problem.status === 404 ? null : Promise.reject(error)));
 
-/** A key by which a repeated request is known to be the same one. */
-export function idempotencyKey(): string {
-  return Array.from(crypto.getRandomValues(new Uint8Array(16)), (byte) => byte.toString(16).padStart(2, '0')).join('');
-}
+/** A path under `/v1` with percent-encoded segments. */
+export const apiPath = (...segments: string[]) => `/v1/${segments.map(encodeURIComponent).join('/')}`;
+
+/** Headers that require this revision or, without one, that the object does not exist. */
+export const precondition = (revision?: number) => (revision === undefined ? { 'if-none-match': '*' } : { 'if-match': `"${revision}"` });

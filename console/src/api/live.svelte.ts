@@ -1,107 +1,80 @@
-import { type Change, changesOfHome } from '../model/changes';
-import { Traffic } from '../model/traffic';
-import { session } from './session.svelte';
-import { Stream } from './stream';
-import type { Application, DataCenter, Operation, Resource, Status } from './types';
+/** The platform's current state, fed by the status and resource watches. All pages share it. */
 
-type AnyRecord = Resource<unknown, unknown>;
+const STATUS_WATCH = '/v1/status/watch';
+const RESOURCE_WATCH = '/v1/watch?kinds=datacenters,applications,operations';
+/** Status events further apart than this are not compared to derive rates and moves. */
+const MAX_GAP_MS = 10_000;
 
-const STATUS = '/v1/status/watch';
-const RECORDS = '/v1/watch?kinds=datacenters,applications,operations';
-
-/** A status comes every second; with more than this between two of them nobody looked. */
-const GAP_MS = 10_000;
-
-/**
- * The platform as it is at this moment. Pages only read from here, so that all of them agree, and one glance at `contact`
- * says whether any of it can be believed.
- */
-class Live {
+class LiveStore {
   status = $state.raw<Status | null>(null);
-  datacenters = $state.raw<Record<string, DataCenter>>({});
-  applications = $state.raw<Record<string, Application>>({});
-  operations = $state.raw<Record<string, Operation>>({});
-  /** Requests per second, and what they were in the last minutes. */
   traffic = $state.raw(new Traffic());
-  /** Homes that changed while this page looked. */
-  changes = $state.raw<Change[]>([]);
-  contact = $state<'begins' | 'live' | 'lost'>('begins');
-
+  recentMoves = $state.raw<RecentMove[]>([]);
+  connection = $state<'connecting' | 'connected' | 'disconnected'>('connecting');
+  private resources = $state.raw<Resource[]>([]);
   private stream: Stream | undefined;
 
-  /** Time by the platform's clock in milliseconds, so that a wrong clock of this machine makes no wrong ages. */
+  readonly datacenters = $derived(this.byName<DataCenter>('DataCenter'));
+  readonly applications = $derived(this.byName<Application>('Application'));
+  /** Newest first. */
+  readonly operations = $derived(newestFirst(Object.values(this.byName<Operation>('Operation'))));
+  readonly units = $derived(Object.values(this.status?.units ?? {}).map(({ unit }) => unit));
+  readonly instances = $derived(this.status ? listInstances(this.status, this.applications) : []);
+
+  /** Server time in milliseconds, which is independent of the browser's clock skew. */
   get now(): number {
     return this.status ? Date.parse(this.status.at) : Date.now();
   }
 
-  /** Follows the platform until `unfollow`, but not while nobody looks. */
-  follow() {
-    document.addEventListener('visibilitychange', this.look);
-    this.look();
+  /** Watches while the tab is visible. The returned function stops and clears the state for the next user. */
+  start(): () => void {
+    document.addEventListener('visibilitychange', this.reconnect);
+    this.reconnect();
+    return () => {
+      document.removeEventListener('visibilitychange', this.reconnect);
+      this.stream?.close();
+      [this.status, this.resources, this.recentMoves] = [null, [], []];
+      [this.traffic, this.connection] = [new Traffic(), 'connecting'];
+    };
   }
 
-  unfollow() {
-    document.removeEventListener('visibilitychange', this.look);
-    this.stop();
-    // Who signs in next may not see what was seen here.
-    this.status = null;
-    this.datacenters = {};
-    this.applications = {};
-    this.operations = {};
-    this.traffic = new Traffic();
-    this.changes = [];
-    this.contact = 'begins';
-  }
-
-  private look = () => {
-    this.stop();
+  private reconnect = () => {
+    this.stream?.close();
     if (document.hidden) return;
     this.stream = new Stream({
-      paths: () => [STATUS, ...(session.may('resources.read') ? [RECORDS] : [])],
-      hear: {
-        status: (status) => this.takeStatus(status as Status),
-        snapshot: (data) => this.takeRecords((data as { items: AnyRecord[] }).items, true),
-        put: (data) => this.takeRecords([data as AnyRecord], false),
-        delete: (data) => this.forget(data as { kind: string; name: string }),
+      paths: () => [STATUS_WATCH, ...(session.can('resources.read') ? [RESOURCE_WATCH] : [])],
+      handlers: {
+        status: (data) => this.updateStatus(data as Status),
+        snapshot: (data) => (this.resources = (data as { items: Resource[] }).items),
+        put: (data) => {
+          const resource = data as Resource;
+          this.resources = [...this.without({ kind: resource.kind, name: resource.metadata.name }), resource];
+        },
+        delete: (data) => (this.resources = this.without(data as Deleted)),
       },
-      lost: () => this.lose(),
+      onDisconnect: () => {
+        this.connection = 'disconnected';
+        // The session may have expired.
+        void session.refresh();
+      },
     });
   };
 
-  private stop() {
-    this.stream?.close();
-    this.stream = undefined;
-  }
-
-  private lose() {
-    this.contact = 'lost';
-    // It may be only us who are not spoken to any more.
-    void session.read();
-  }
-
-  private takeStatus(status: Status) {
-    // After a gap the last status is no comparison: what changed meanwhile did not change just now.
-    const before = Date.parse(status.at) - this.now < GAP_MS ? this.status : null;
-    this.changes = changesOfHome(before, status, this.changes);
-    this.traffic = (before ? this.traffic : new Traffic()).and(status);
+  private updateStatus(status: Status) {
+    const previous = Date.parse(status.at) - this.now < MAX_GAP_MS ? this.status : null;
+    this.recentMoves = trackMoves(previous, status, this.recentMoves);
+    this.traffic = (previous ? this.traffic : new Traffic()).update(status);
     this.status = status;
-    this.contact = 'live';
+    this.connection = 'connected';
   }
 
-  private takeRecords(records: AnyRecord[], all: boolean) {
-    const of = (kind: string) => records.filter((record) => record.kind === kind).map((record) => [record.name, record]);
-    this.datacenters = { ...(!all && this.datacenters), ...Object.fromEntries(of('datacenters')) };
-    this.applications = { ...(!all && this.applications), ...Object.fromEntries(of('applications')) };
-    this.operations = { ...(!all && this.operations), ...Object.fromEntries(of('operations')) };
+  private without({ kind, name }: Pick<Deleted, 'kind' | 'name'>): Resource[] {
+    return this.resources.filter((resource) => resource.kind !== kind || resource.metadata.name !== name);
   }
 
-  private forget({ kind, name }: { kind: string; name: string }) {
-    const without = <T>(records: Record<string, T>) =>
-      Object.fromEntries(Object.entries(records).filter(([other]) => other !== name));
-    if (kind === 'datacenters') this.datacenters = without(this.datacenters);
-    if (kind === 'applications') this.applications = without(this.applications);
-    if (kind === 'operations') this.operations = without(this.operations);
+  private byName<T extends Resource>(kind: T['kind']): Record<string, T> {
+    const matching = this.resources.filter((resource) => resource.kind === kind);
+    return Object.fromEntries(matching.map((resource) => [resource.metadata.name, resource as T]));
   }
 }
 
-export const live = new Live();
+export const live = new LiveStore();

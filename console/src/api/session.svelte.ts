@@ -1,97 +1,83 @@
-import { Refusal, call, credentials, get } from './http';
-import type { Session, SignInOffer } from './types';
+/** The user's session: password and OIDC sign-in, permissions and sign-out. */
 
-/** Until the API is asked again that did not answer. */
-const ASK_AGAIN_MS = 2_000;
+const RETRY_MS = 2_000;
 
-/** Where the browser keeps what belongs to a sign-in while it is at the identity provider. */
-const UNDER_WAY = 'dujiang.sign-in';
+/** Session storage key of the OIDC state during the redirect. */
+const OIDC_STATE_KEY = 'dujiang.sign-in';
 
-/** Who is signed in. */
-class SignedIn {
-  /** `undefined` until the API has answered, `null` if nobody is. */
+class SessionStore {
+  /** `undefined` while loading, `null` if signed out. */
   current = $state.raw<Session | null | undefined>(undefined);
-  /** The API has not answered yet although it was asked. */
-  unanswered = $state(false);
+  /** True while the initial request is failing. */
+  unreachable = $state(false);
 
   constructor() {
-    credentials.refused = () => void this.read();
+    credentials.onUnauthorized = () => void this.refresh();
   }
 
-  /** The name, for pages that are only shown to somebody. */
   get user(): string {
     return this.current?.user ?? '';
   }
 
-  /** Whether an action is worth offering; the API decides. */
-  may(action: string): boolean {
-    return this.current?.may.includes(action) ?? false;
+  /** Whether to offer an action. The server enforces the permission. */
+  can(action: string): boolean {
+    return this.current?.allowed_actions.includes(action) ?? false;
   }
 
-  async read(): Promise<void> {
+  async refresh(): Promise<void> {
     try {
-      this.take(await get<Session>('/v1/session'));
+      this.update(await get<Session>('/v1/session'));
     } catch (error) {
-      if (error instanceof Refusal && error.problem.status === 401) {
-        this.take(null);
+      if (error instanceof ApiError && error.problem.status === 401) {
+        this.update(null);
       } else if (this.current === undefined) {
-        // An API that does not answer has not signed anybody out.
-        this.unanswered = true;
-        setTimeout(() => void this.read(), ASK_AGAIN_MS);
+        // An unreachable server does not mean that the session has ended.
+        this.unreachable = true;
+        setTimeout(() => void this.refresh(), RETRY_MS);
       }
     }
   }
 
-  async begin(user: string, password: string, code: string): Promise<void> {
-    this.take(await call<Session>('POST', '/v1/session', { user, password, code }));
+  async signIn(user: string, password: string, code: string): Promise<void> {
+    this.update(await send<Session>('POST', '/v1/session', { user, password, code }));
   }
 
-  /** Where else than here people may sign in; `null` if nowhere. */
-  async offer(): Promise<SignInOffer | null> {
-    try {
-      return await call<SignInOffer>('GET', '/v1/session/provider');
-    } catch (error) {
-      if (error instanceof Refusal && error.problem.status === 404) return null;
-      throw error;
+  /** Redirects to the identity provider. */
+  startOidc(redirect: OidcRedirect): void {
+    sessionStorage.setItem(OIDC_STATE_KEY, JSON.stringify(redirect));
+    location.assign(redirect.url);
+  }
+
+  /** Handles the OIDC callback. Rejects a `state` that this browser did not send. */
+  async completeOidc(callback: URLSearchParams): Promise<void> {
+    const pending = JSON.parse(sessionStorage.getItem(OIDC_STATE_KEY) ?? '{}') as Partial<OidcRedirect>;
+    sessionStorage.removeItem(OIDC_STATE_KEY);
+    if (!pending.state || callback.get('state') !== pending.state) {
+      throw new ApiError({ code: 'console.oidc_state_mismatch', title: '', status: 0 });
     }
-  }
-
-  /** Leaves the console; the identity provider sends the browser back. */
-  goTo(offer: SignInOffer): void {
-    sessionStorage.setItem(UNDER_WAY, JSON.stringify(offer));
-    location.assign(offer.url);
-  }
-
-  /** Signs in who was sent back. An answer to what this browser has not asked signs nobody in. */
-  async comeBack(answer: URLSearchParams): Promise<void> {
-    const asked = JSON.parse(sessionStorage.getItem(UNDER_WAY) ?? '{}') as Partial<SignInOffer>;
-    sessionStorage.removeItem(UNDER_WAY);
-    if (!asked.state || answer.get('state') !== asked.state) {
-      throw new Refusal({ code: 'console.not_asked', title: '', status: 0 });
-    }
-    const code = answer.get('code');
+    const code = callback.get('code');
     if (!code) {
-      const detail = answer.get('error_description') ?? answer.get('error') ?? '';
-      throw new Refusal({ code: 'session.not_admitted', title: '', detail, status: 0 });
+      const detail = callback.get('error_description') ?? callback.get('error') ?? '';
+      throw new ApiError({ code: 'session.not_admitted', title: '', detail, status: 0 });
     }
-    const { verifier, nonce } = asked;
-    this.take(await call<Session>('POST', '/v1/session/provider', { code, verifier, nonce }));
+    const { verifier, nonce } = pending;
+    this.update(await send<Session>('POST', '/v1/session/oidc', { code, verifier, nonce }));
   }
 
   async changePassword(old: string, password: string): Promise<void> {
-    this.take(await call<Session>('POST', '/v1/session/password', { old, new: password }));
+    this.update(await send<Session>('POST', '/v1/session/password', { old, new: password }));
   }
 
-  async end(): Promise<void> {
-    await call('DELETE', '/v1/session');
-    this.take(null);
+  async signOut(): Promise<void> {
+    await send('DELETE', '/v1/session');
+    this.update(null);
   }
 
-  private take(session: Session | null) {
+  private update(session: Session | null) {
     credentials.csrf = session?.csrf ?? '';
-    this.unanswered = false;
+    this.unreachable = false;
     this.current = session;
   }
 }
 
-export const session = new SignedIn();
+export const session = new SessionStore();

@@ -1,17 +1,16 @@
-/** Events as one connection: if it ends or falls silent, it begins anew. Other windows of the browser hear by the same one. */
-import { type Told, type Wish, broadcast } from './broadcast';
+/** A reconnecting subscription to server-sent events. */
 
-export interface Options {
-  /** What is listened to; asked each time it begins, because it may be less by then. */
+interface Options {
+  /** The endpoints. Evaluated on each reconnect, because permissions may have changed. */
   paths: () => string[];
-  /** By the name of an event what to do with it. */
-  hear: Record<string, (data: unknown) => void>;
-  /** The connection is lost, or could not be made. It is tried again until `close`. */
-  lost: () => void;
+  /** Handlers by event name. */
+  handlers: Record<string, (data: unknown) => void>;
+  /** Called on each connection failure. Retries continue until `close`. */
+  onDisconnect: () => void;
 }
 
-/** The status comes every second: after this long without any event nobody is there. */
-const SILENT_MAX_MS = 5_000;
+/** The server sends a status event every second. */
+const IDLE_TIMEOUT_MS = 5_000;
 const RETRY_MS = 1_000;
 
 export class Stream {
@@ -31,25 +30,35 @@ export class Stream {
   }
 
   private open() {
-    const { paths, hear } = this.options;
-    this.port = broadcast();
-    this.port.onmessage = ({ data: told }: MessageEvent<Told>) => {
-      if (told === 'lost') return this.fail();
-      this.expectMore();
-      hear[told.event]?.(JSON.parse(told.data));
+    const { paths, handlers } = this.options;
+    this.port = connect();
+    this.port.onmessage = ({ data: message }: MessageEvent<BroadcastMessage>) => {
+      if (message === 'lost') return this.fail();
+      this.resetTimeout();
+      handlers[message.event]?.(JSON.parse(message.data));
     };
-    this.port.postMessage({ paths: paths(), events: Object.keys(hear) } satisfies Wish);
-    this.expectMore();
+    this.port.postMessage({ paths: paths(), events: Object.keys(handlers) } satisfies Subscription);
+    this.resetTimeout();
   }
 
-  private expectMore() {
+  private resetTimeout() {
     clearTimeout(this.timer);
-    this.timer = setTimeout(() => this.fail(), SILENT_MAX_MS);
+    this.timer = setTimeout(() => this.fail(), IDLE_TIMEOUT_MS);
   }
 
   private fail() {
     this.close();
-    this.options.lost();
+    this.options.onDisconnect();
     this.timer = setTimeout(() => this.open(), RETRY_MS);
   }
+}
+
+function connect(): MessagePort {
+  if ('SharedWorker' in globalThis) {
+    return new SharedWorker(new URL('./broadcast.worker.ts', import.meta.url), { type: 'module' }).port;
+  }
+  // Some mobile browsers have no shared workers.
+  const { port1, port2 } = new MessageChannel();
+  new Broadcast().accept(port2);
+  return port1;
 }

@@ -1,44 +1,43 @@
-import type { Application, InstanceReport, Status } from '../api/types';
-import type { Tone } from './unit';
+/** Derives application instances from specs and agent reports. */
 
-/** One of an application's processes, or a place where one should be. */
+/** A desired or running instance. */
 export interface Instance {
   application: string;
   dc: string;
   name: string;
   state: 'ready' | 'unready' | 'absent' | 'unknown';
-  /** What its agent reported last, if it ever did. */
+  /** The agent's last report. */
   report: InstanceReport | null;
 }
 
-export const TONES = { ready: 'good', unready: 'busy', absent: 'busy', unknown: 'bad' } as const satisfies Record<Instance['state'], Tone>;
+export const INSTANCE_TONES = { ready: 'ok', unready: 'warning', absent: 'warning', unknown: 'critical' } as const satisfies Record<Instance['state'], Tone>;
 
-/** The agent names instances after their application and counts them: `bank-0`. */
+/** Instances are named `APPLICATION-INDEX`. */
 function applicationOf(instance: string): string | null {
   return /^(.+)-\d+$/.exec(instance)?.[1] ?? null;
 }
 
-/** Every instance there should be or is. Without the applications' records (not everybody may read them) those that are. */
-export function instances(status: Status, applications: Record<string, Application>): Instance[] {
+/** All desired and running instances. `applications` is empty for users who cannot read resources. */
+export function listInstances(status: Status, applications: Record<string, Application>): Instance[] {
   return Object.entries(status.agents).flatMap(([dc, agent]) => {
     const names = new Set(Object.keys(agent.instances));
-    for (const { name, spec } of Object.values(applications)) {
+    for (const [name, { spec }] of Object.entries(applications)) {
       if (!spec.data_centers.includes(dc)) continue;
-      for (let number = 0; number < spec.instances; number++) names.add(`${name}-${number}`);
+      for (let index = 0; index < spec.instances; index++) names.add(`${name}-${index}`);
     }
     return [...names].flatMap((name) => {
       const application = applicationOf(name);
       if (application === null) return []; // the gateway
       const report = agent.instances[name] ?? null;
-      const state = !agent.known ? 'unknown' : !report ? 'absent' : report.ready ? 'ready' : 'unready';
+      const state = !agent.reporting ? 'unknown' : !report ? 'absent' : report.ready ? 'ready' : 'unready';
       return [{ application, dc, name, state, report }];
     });
   });
 }
 
-/** Names of all applications, by their records, their units and what runs. */
+/** The names of all applications that have a resource, a unit or an instance. */
 export function applicationNames(status: Status, applications: Record<string, Application>): string[] {
   const ofUnits = Object.values(status.units).map(({ unit }) => unit.spec.application);
-  const running = instances(status, applications).map(({ application }) => application);
+  const running = listInstances(status, applications).map(({ application }) => application);
   return [...new Set([...Object.keys(applications), ...ofUnits, ...running])].sort();
 }

@@ -1,26 +1,17 @@
-import type { Operation, Status } from '../api/types';
-import type { Tone } from './unit';
+/** Health of data centers and propagation of routing changes to their gateways. */
 
-/** How a data center is: the worst that is known of it. */
-export type SiteState = 'serves' | 'drained' | 'noGateway' | 'silent';
+export type DataCenterState = 'serving' | 'drained' | 'gatewayDown' | 'unreachable';
 
-export const SITE_TONES = { serves: 'good', drained: 'busy', noGateway: 'bad', silent: 'bad' } as const satisfies Record<SiteState, Tone>;
+export const DATA_CENTER_TONES = { serving: 'ok', drained: 'warning', gatewayDown: 'critical', unreachable: 'critical' } as const satisfies Record<DataCenterState, Tone>;
 
-export function siteState(status: Status, dc: string): SiteState {
-  if (!status.agents[dc]?.known) return 'silent';
-  if (!status.gateways[dc]?.known) return 'noGateway';
-  return status.drained?.[dc] ? 'drained' : 'serves';
+export function dataCenterState(status: Status, dc: string): DataCenterState {
+  if (!status.agents[dc]?.reporting) return 'unreachable';
+  if (!status.gateways[dc]?.reporting) return 'gatewayDown';
+  return status.drained?.[dc] ? 'drained' : 'serving';
 }
 
-/** Gateways that are heard, and how many of them route by a table at least as new as that. */
-export function heardOf(status: Status, revision: number): { gateways: number; heard: number } {
-  const known = Object.values(status.gateways).filter((gateway) => gateway.known);
-  return { gateways: known.length, heard: known.filter(({ report }) => (report?.table ?? 0) >= revision).length };
-}
-
-/** Whether an operation is about that data center. */
-export function concerns({ spec }: Operation, dc: string): boolean {
-  const { work } = spec;
-  if (work.name === 'drill') return work.object === dc;
-  return ['to', 'from', 'dc'].some((role) => role in work && (work as Record<string, unknown>)[role] === dc);
+/** Counts the reporting gateways and those whose routing table has reached `revision`. */
+export function routingPropagation(status: Status, revision: number): { gateways: number; updated: number } {
+  const reporting = Object.values(status.gateways).filter((gateway) => gateway.reporting);
+  return { gateways: reporting.length, updated: reporting.filter(({ report }) => (report?.table ?? 0) >= revision).length };
 }

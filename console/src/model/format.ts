@@ -1,18 +1,18 @@
-/** Numbers and times as people read them. Words around them are the dictionaries'. */
+/** Locale-independent formatting of numbers, sizes and times. */
 
-/** Three digits that mean something, and never more than a person compares: `0.31`, `4.2`, `152`. */
-export function figure(value: number): string {
+/** Rounds for display: `0.31`, `4.2`, `152`. */
+export function formatNumber(value: number): string {
   if (value === 0) return '0';
   if (value < 1) return value.toFixed(2);
   return value < 10 ? value.toFixed(1) : Math.round(value).toLocaleString('en').replaceAll(',', ' ');
 }
 
-/** Durations with these words behind the number: second, minute, hour, day. */
-export function durations(words: [second: string, minute: string, hour: string, day: string]) {
-  const [second, minute, hour, day] = words;
+/** Creates a formatter of milliseconds with these unit suffixes. */
+export function durationFormatter(suffixes: [second: string, minute: string, hour: string, day: string]) {
+  const [second, minute, hour, day] = suffixes;
   return (ms: number): string => {
     const seconds = Math.max(0, ms) / 1_000;
-    if (seconds < 10) return `${figure(seconds)}${second}`;
+    if (seconds < 10) return `${formatNumber(seconds)}${second}`;
     if (seconds < 120) return `${Math.floor(seconds)}${second}`;
     if (seconds < 7_200) return `${Math.floor(seconds / 60)}${minute}`;
     if (seconds < 172_800) return `${Math.floor(seconds / 3_600)}${hour}`;
@@ -22,51 +22,54 @@ export function durations(words: [second: string, minute: string, hour: string, 
 
 const SIZES = ['B', 'KiB', 'MiB', 'GiB', 'TiB'];
 
-/** A size, rounded down to a unit, as the command line writes it. */
-export function bytes(count: number): string {
+/** Rounds down to a binary unit, like the CLI. */
+export function formatBytes(count: number): string {
   const step = Math.min(SIZES.length - 1, count < 1 ? 0 : Math.floor(Math.log2(count) / 10));
   return `${Math.floor(count / 1024 ** step)} ${SIZES[step]}`;
 }
 
-/** A share with as many decimals as it takes to tell four nines from five: `99.995 %`. */
-export function percent(share: number): string {
-  return `${(share * 100).toFixed(4).replace(/\.?0+$/, '')} %`;
+/** Formats a ratio with up to four decimals: `99.995%`. */
+export function formatPercent(ratio: number): string {
+  return `${(ratio * 100).toFixed(4).replace(/\.?0+$/, '')}%`;
 }
 
-const two = (value: number) => String(value).padStart(2, '0');
+const pad = (value: number) => String(value).padStart(2, '0');
 
-/** The time of day on this machine's clock: `16:20:31`. */
-export function clock(iso: string): string {
+/** Local time of day: `16:20:31`. */
+export function formatClock(iso: string): string {
   const at = new Date(iso);
-  return [at.getHours(), at.getMinutes(), at.getSeconds()].map(two).join(':');
+  return [at.getHours(), at.getMinutes(), at.getSeconds()].map(pad).join(':');
 }
 
 function day(at: Date): string {
-  return `${at.getFullYear()}-${two(at.getMonth() + 1)}-${two(at.getDate())}`;
+  return `${at.getFullYear()}-${pad(at.getMonth() + 1)}-${pad(at.getDate())}`;
 }
 
-/** The time, with its day unless that is today: `16:20:31`, `2026-12-17 16:20:31`. */
-export function moment(iso: string, now = Date.now()): string {
-  const on = day(new Date(iso));
-  return on === day(new Date(now)) ? clock(iso) : `${on} ${clock(iso)}`;
+/** Local time, with the date unless it is today. */
+export function formatTime(iso: string, now = Date.now()): string {
+  const date = day(new Date(iso));
+  return date === day(new Date(now)) ? formatClock(iso) : `${date} ${formatClock(iso)}`;
 }
 
-/** What an offset in a story reads like: `+0.041 s`. */
-export function offset(ms: number): string {
+/** Formats milliseconds as signed seconds: `+0.041`. */
+export function formatOffset(ms: number): string {
   return `+${(ms / 1_000).toFixed(3)}`;
 }
 
-const LARGE = ['', 'k', 'M', 'G', 'T', 'P'];
+const SI_PREFIXES = ['', 'k', 'M', 'G', 'T', 'P'];
 
-/** Any number in a few characters: `0.0042`, `12.5`, `1.25k`. For what has no unit that is known. */
-export function short(value: number): string {
+/** Three significant digits with an SI prefix: `1.25k`. */
+export function formatCompact(value: number): string {
   const size = Math.abs(value);
   if (size >= 1e18) return value.toExponential(1);
   const step = size < 1_000 ? 0 : Math.floor(Math.log10(size) / 3 + 1e-9);
-  return `${Number((value / 1_000 ** step).toPrecision(3))}${LARGE[step]}`;
+  return `${Number((value / 1_000 ** step).toPrecision(3))}${SI_PREFIXES[step]}`;
 }
 
-/** When it was, to the thousandth of a second: lines of a log follow each other that closely. */
-export function exact(iso: string, now = Date.now()): string {
-  return `${moment(iso, now)}.${String(new Date(iso).getMilliseconds()).padStart(3, '0')}`;
+/** Like `formatTime`, with milliseconds. */
+export function formatTimestamp(iso: string, now = Date.now()): string {
+  return `${formatTime(iso, now)}.${String(new Date(iso).getMilliseconds()).padStart(3, '0')}`;
 }
+
+/** The value of a `datetime-local` input: `2026-12-18T16:20`. */
+export const formatDateInput = (ms: number) => `${day(new Date(ms))}T${formatClock(new Date(ms).toISOString()).slice(0, 5)}`;

@@ -1,13 +1,10 @@
-import type { Grant, Role } from '../api/types';
+/** Parses and formats grants: a role, optionally scoped to a data center (`operator@chengdu-1`). */
 
-/** Whether a role is for one data center. */
-export const isPlaced = (grant: Grant) => grant.includes('@');
+export const isScoped = (grant: string) => grant.includes('@');
 
-/** A role as people read it, with the data center that it is for. */
-export function named(roles: Record<Role, string>, grant: Grant): string {
-  const [role, dc] = grant.split('@') as [Role, string?];
-  return dc ? `${roles[role]} (${dc})` : roles[role];
+export function formatGrant(roleNames: Record<string, string>, grant: string): string {
+  const [role = '', dc] = grant.split('@');
+  return (roleNames[role] ?? role) + (dc ? ` (${dc})` : '');
 }
 
-/** Roles as they are typed, in words. */
-export const typed = (text: string) => text.split(/[\s,，、]+/).filter(Boolean) as Grant[];
+export const parseGrants = (text: string) => text.split(/[\s,，、]+/).filter(Boolean);

@@ -1,63 +1,62 @@
-import type { EvidenceLine, Operation, Work } from '../api/types';
+/** Timing, state and history of operations. */
 
-/** The unit it is about, if it is about one. */
-export function unitOf(work: Work): string | null {
-  if (work.name === 'drill') return work.kind === 'units' ? work.object : null;
-  return 'unit' in work ? work.unit : null;
+/** The unit that the operation targets, if any. */
+export const targetUnit = ({ spec }: Operation) => (spec.target?.kind === 'units' ? spec.target.name : null);
+
+/** Whether the operation targets the resource or, for a data center, moves a unit to or from it. */
+export function affects({ spec }: Operation, plural: string, name: string): boolean {
+  if (spec.target?.kind === plural && spec.target.name === name) return true;
+  return plural === 'datacenters' && [spec.target?.dc, spec.params['from']].includes(name);
 }
 
-/** What became of units while a drill was at work: what it broke shows there. */
-export function meanwhile(operations: Operation[], drill: Operation): Operation[] {
-  const from = Date.parse(beganAt(drill));
-  const to = isOver(drill) ? Date.parse(drill.status.steps.at(-1)?.at ?? '') : Infinity;
+export const isFinished = ({ status }: Operation) => status.state === 'succeeded' || status.state === 'failed';
+
+/** The state, refined by a rollback or pause in progress. */
+export function displayState(operation: Operation) {
+  const { state, abort, paused } = operation.status;
+  return isFinished(operation) ? state : abort ? 'rollingBack' : paused ? 'paused' : state;
+}
+
+export const stateTone = (state: string): Tone => (state === 'succeeded' ? 'ok' : state === 'failed' ? 'critical' : 'warning');
+
+/** The controls that the workflow engine accepts in the operation's current state. */
+export function availableControls(operation: Operation): ('pause' | 'resume' | 'cancel')[] {
+  const state = displayState(operation);
+  if (state === 'paused') return ['resume', 'cancel'];
+  return (state === 'pending' || state === 'running') && !operation.status.step?.irreversible ? ['pause', 'cancel'] : [];
+}
+
+export const startTime = ({ status }: Operation) => status.events[0]?.at ?? '';
+
+/** The server's summary of the request, which approvers review. */
+export const requestSummary = ({ spec, status }: Operation) => status.events[0]?.reason.replace(`requested by ${spec.requested_by}: `, '');
+
+/** Milliseconds from the first event to the last, or to `now` if the operation is in progress. */
+export function elapsedMs(operation: Operation, now: number): number {
+  const last = operation.status.events.at(-1);
+  return last ? (isFinished(operation) ? Date.parse(last.at) : now) - Date.parse(startTime(operation)) : 0;
+}
+
+export const newestFirst = (operations: Operation[]) => [...operations].sort((a, b) => Date.parse(startTime(b)) - Date.parse(startTime(a)));
+
+/** The unit operations that started during a drill. */
+export function concurrentOperations(operations: Operation[], drill: Operation): Operation[] {
   return operations.filter((other) => {
-    const began = Date.parse(beganAt(other));
-    return 'unit' in other.spec.work && from <= began && began <= to;
+    const offset = Date.parse(startTime(other)) - Date.parse(startTime(drill));
+    return 'unit' in other.spec.params && offset >= 0 && offset <= elapsedMs(drill, Infinity);
   });
 }
 
-/** What a step is called: the platform adds places, as in `holding for chengdu-2`, which its reason tells, too. */
-export function stepName(names: Partial<Record<string, string>>, step: string): string {
-  return names[step] ?? names[step.split(' ', 1)[0] ?? ''] ?? step;
-}
+/** Translates an event name, ignoring a suffix as in `holding for chengdu-2`. */
+export const eventLabel = (labels: Record<string, string>, name: string) => labels[name] ?? labels[name.split(' ')[0] ?? ''] ?? name;
 
-export function isOver({ status }: Operation): boolean {
-  return status.state === 'succeeded' || status.state === 'failed';
-}
-
-/** When it was asked for or noticed. */
-export function beganAt({ status }: Operation): string {
-  return status.steps[0]?.at ?? '';
-}
-
-/** From its first step to its last one, or until now while it is at work. */
-export function tookMs(operation: Operation, now: number): number {
-  const { steps } = operation.status;
-  const [first, last] = [steps[0], steps.at(-1)];
-  if (!first || !last) return 0;
-  return (isOver(operation) ? Date.parse(last.at) : now) - Date.parse(first.at);
-}
-
-export function newestFirst(operations: Record<string, Operation>): Operation[] {
-  return Object.values(operations).sort((a, b) => beganAt(b).localeCompare(beganAt(a)));
-}
-
-/** A line of what happened. Reports are kept longer than operations, and the loss of a region has nothing else. */
-export interface Happening {
-  id: string;
-  operation: Operation | null;
-  evidence: EvidenceLine | null;
-  began: string;
-}
-
-/** Operations and signed reports as one list, newest first. */
-export function happenings(operations: Operation[], reports: EvidenceLine[]): Happening[] {
-  const evidence = new Map(reports.map((report) => [report.id, report]));
-  const known = new Set(operations.map((operation) => operation.name));
-  const ofOperations = operations.map((operation) => {
-    return { id: operation.name, operation, evidence: evidence.get(operation.name) ?? null, began: beganAt(operation) };
-  });
-  const alone = reports.filter((report) => !known.has(report.id));
-  const ofReports = alone.map((report) => ({ id: report.id, operation: null, evidence: report, began: report.began }));
-  return [...ofOperations, ...ofReports].sort((a, b) => Date.parse(b.began) - Date.parse(a.began));
+/** Joins operations with evidence reports, newest first. Reports are retained longer, and some have no operation. */
+export function operationHistory(operations: Operation[], reports: EvidenceSummary[]) {
+  const rows = new Map<string, { id: string; operation?: Operation; evidence?: EvidenceSummary; startedAt: string }>();
+  for (const evidence of reports) rows.set(evidence.id, { id: evidence.id, evidence, startedAt: evidence.started_at });
+  for (const operation of operations) {
+    const id = operation.metadata.name;
+    rows.set(id, { ...rows.get(id), id, operation, startedAt: startTime(operation) });
+  }
+  return [...rows.values()].sort((a, b) => Date.parse(b.startedAt) - Date.parse(a.startedAt));
 }

@@ -1,91 +1,52 @@
-import type { Behind, ReplicaView, SyncSet, UnitView } from '../api/types';
+/** Derives the displayed state, replication mode and failover risk of a unit from its status. */
 
-/** How much attention something wants: none, it is at work, or a person should look. */
-export type Tone = 'good' | 'busy' | 'bad';
+/** The severity with which a state is displayed. */
+export type Tone = 'ok' | 'warning' | 'critical';
 
-/** What a unit does, in the order of how much a person wants to know it. */
-export type Activity =
-  /** Its home serves. */
-  | { name: 'serves' }
-  /** It changes its home in order. `to` is known once it is decided. */
-  | { name: 'moves'; from: string; to: string }
-  /** It has lost its home, and another one is being found. */
-  | { name: 'elects' }
-  /** Its database is being made. */
-  | { name: 'forms' }
-  /** It should serve, but nothing current is known of its home. */
-  | { name: 'silent' };
+/** The unit's phase, refined by whether its primary is reporting. */
+export type UnitState = { name: 'serving' | 'electing' | 'initializing' | 'unreachable' } | { name: 'moving'; from: string; to: string };
 
-export function activityOf({ unit, replicas }: UnitView): Activity {
+export function unitState({ unit, replicas }: UnitView): UnitState {
   const { phase, home } = unit.status;
   switch (phase.name) {
     case 'serving':
-      return { name: replicas[home]?.known ? 'serves' : 'silent' };
-    case 'forming':
-      return { name: 'forms' };
-    case 'electing':
-      return { name: 'elects' };
+      return { name: replicas[home]?.reporting ? 'serving' : 'unreachable' };
     case 'holding':
     case 'sealing':
-      return { name: 'moves', from: home, to: phase.to };
+      return { name: 'moving', from: home, to: phase.to };
     case 'promoting':
-      return { name: 'moves', from: phase.from, to: home };
+      return { name: 'moving', from: phase.from, to: home };
+    default:
+      return phase;
   }
 }
 
-export function toneOf(activity: Activity): Tone {
-  if (activity.name === 'serves') return 'good';
-  return activity.name === 'elects' || activity.name === 'silent' ? 'bad' : 'busy';
+export function unitTone({ name }: UnitState): Tone {
+  return name === 'serving' ? 'ok' : name === 'electing' || name === 'unreachable' ? 'critical' : 'warning';
 }
 
-/** The sync set the home's database enforces or is about to; `null` while there is none for this epoch. */
-export function syncSet({ unit }: UnitView): SyncSet | null {
-  const last = unit.status.claims.at(-1);
-  return last?.epoch === unit.status.epoch ? last.set : null;
-}
+/** The data centers of the unit's standbys. */
+export const standbysOf = ({ unit }: UnitView) => unit.spec.replicas.filter((dc) => dc !== unit.status.home);
 
-/** How a replica gets what its home writes. */
-export type Link =
-  /** A commit may wait for this replica: it is in the sync set. */
-  | 'synchronous'
-  /** It follows, and nobody waits for it. */
-  | 'asynchronous'
-  /** Nothing arrives, or nothing is known of it. */
-  | 'none';
-
-export function linkTo(view: UnitView, dc: string): Link {
-  const replica = view.replicas[dc];
-  const state = replica?.known ? replica.report?.state : undefined;
+/** A standby is synchronous if it is in the current epoch's sync set. `none`: not streaming, or unreachable. */
+export function replicationMode({ unit, replicas }: UnitView, dc: string): 'synchronous' | 'asynchronous' | 'none' {
+  const state = replicas[dc]?.reporting ? replicas[dc].report?.state : undefined;
   if (state?.name !== 'following' || !state.streaming) return 'none';
-  const set = syncSet(view);
-  return set && set.need > 0 && set.members.includes(dc) ? 'synchronous' : 'asynchronous';
+  const claim = unit.status.claims.at(-1);
+  const inSyncSet = claim?.epoch === unit.status.epoch && claim.set.required_acks > 0 && claim.set.members.includes(dc);
+  return inSyncSet ? 'synchronous' : 'asynchronous';
 }
 
-/** What a replica does in one word of the dictionary. */
-export type ReplicaWord =
-  | 'unknown'
-  | 'init'
-  | 'clone'
-  | 'rewind'
-  | 'rebuild'
-  | 'damaged'
-  | 'stopped'
-  | 'starting'
-  | 'detached'
-  | 'follows'
-  | 'connecting'
-  | 'primary'
-  | 'closed';
-
-export function replicaWord(replica: ReplicaView | undefined): ReplicaWord {
-  const state = replica?.known ? replica.report?.state : undefined;
-  if (!state) return 'unknown';
+/** The message key of a replica's state. */
+export function replicaState(replica: ReplicaView | undefined) {
+  const state = replica?.reporting ? replica.report?.state : undefined;
+  if (!state) return 'unreachable';
   if (state.name !== 'preparing' && replica?.report?.health?.damage) return 'damaged';
   switch (state.name) {
     case 'preparing':
-      return state.work === 'init' || state.work === 'rewind' || state.work === 'rebuild' ? state.work : 'clone';
+      return state.task === 'init' || state.task === 'rewind' || state.task === 'rebuild' ? state.task : 'clone';
     case 'following':
-      return state.streaming ? 'follows' : 'connecting';
+      return state.streaming ? 'streaming' : 'connecting';
     case 'primary':
       return state.open ? 'primary' : 'closed';
     default:
@@ -93,23 +54,19 @@ export function replicaWord(replica: ReplicaView | undefined): ReplicaWord {
   }
 }
 
-/** What the loss of a unit's home would cost now. */
-export type Loss =
-  | { name: 'nothing'; to: string }
-  | { name: 'some'; to: string; behind: Behind | null }
-  /** Nobody would be promoted by itself. */
-  | { name: 'operators'; behind: Behind | null; reason: string }
-  /** It has no home at the moment that could be lost. */
-  | { name: 'between' };
+/** The outcome if the primary failed now. `manual`: no automatic failover. `transitioning`: the unit has no primary. */
+export type FailoverRisk = { name: 'lossless' | 'lossy'; to: string; lagMs: number | undefined } | { name: 'manual' | 'transitioning' };
 
-export function lossOf({ unit, exposure }: UnitView): Loss {
-  if (unit.status.phase.name !== 'serving') return { name: 'between' };
-  const { automatic, to, at_risk_bytes, at_risk, reason } = exposure;
-  if (!automatic || to === undefined) return { name: 'operators', behind: at_risk, reason: reason ?? '' };
-  return at_risk_bytes === 0 ? { name: 'nothing', to } : { name: 'some', to, behind: at_risk };
+export function failoverRisk({ unit, rpo }: UnitView): FailoverRisk {
+  if (unit.status.phase.name !== 'serving') return { name: 'transitioning' };
+  if (!rpo.automatic || !rpo.to) return { name: 'manual' };
+  return { name: rpo.at_risk_bytes === 0 ? 'lossless' : 'lossy', to: rpo.to, lagMs: rpo.at_risk?.lag_ms };
 }
 
-/** Durability that is less than it should be. With `bounded` that is never promised. */
-export function isDegraded({ unit, exposure }: UnitView): boolean {
-  return unit.spec.durability === 'zero' && exposure.durability.kept === 'False';
+/** Whether the unit requires synchronous replication but is not fully replicated. */
+export const isDegraded = ({ unit, rpo }: UnitView) => unit.spec.durability === 'synchronous' && rpo.durability.fully_replicated === 'False';
+
+/** The configured durability, unless the observed one differs or is unknown. */
+export function observedDurability(view: UnitView) {
+  return isDegraded(view) ? 'degraded' : view.rpo.durability.fully_replicated === 'Unknown' ? 'unknown' : view.unit.spec.durability;
 }

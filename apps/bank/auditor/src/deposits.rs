@@ -1,0 +1,286 @@
+//! Audits demand deposit interest by daily recomputation from contract terms and value-dated entries.
+
+use std::collections::{BTreeMap, HashMap, HashSet};
+
+use jiff::civil::Date;
+
+use crate::Report;
+use crate::calendar::{days, next_day, settles, year};
+use crate::fraction::Fraction;
+use crate::input::{
+    Account, AuditInput, Deposit, DepositTerms, Entry, Fixing, Kind, Product, RateRef, Remainder,
+};
+use crate::ledger::ExpectedBalances;
+
+/// Unparsed rate and spread.
+pub(crate) type RateText<'b> = (&'b str, &'b str);
+
+/// Published rates by name and effective date.
+pub(crate) struct Rates<'b>(HashMap<&'b str, BTreeMap<Date, &'b str>>);
+
+impl<'b> Rates<'b> {
+    pub(crate) fn new(input: &'b AuditInput) -> Self {
+        let mut named: HashMap<&str, BTreeMap<Date, &str>> = HashMap::new();
+        for rate in &input.rates {
+            named.entry(&rate.name).or_default().insert(rate.from, &rate.rate);
+        }
+        Self(named)
+    }
+
+    pub(crate) fn on(&self, day: Date, rate: &'b RateRef) -> Option<RateText<'b>> {
+        match rate {
+            RateRef::Fixed(text) => Some((text, "0%")),
+            RateRef::Posted(name, spread) => {
+                let (_, text) = self.0.get(name.as_str())?.range(..=day).next_back()?;
+                Some((text, spread))
+            }
+        }
+    }
+}
+
+pub(crate) fn parse_rate((rate, spread): RateText<'_>) -> Option<Fraction> {
+    Some(Fraction::percent(rate)?.plus(&Fraction::percent(spread)?))
+}
+
+/// An expected interest settlement.
+struct Settlement {
+    /// Settlement or closure date.
+    settled_on: Date,
+    /// Payment date.
+    paid_on: Date,
+    interest_minor: i128,
+    tax_minor: i128,
+}
+
+pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report: &mut Report) {
+    let rates = Rates::new(input);
+    let mut entries: HashMap<&str, Vec<&Entry>> = HashMap::new();
+    for entry in &input.entries {
+        if let Some(account) = entry.account.as_deref() {
+            entries.entry(account).or_default().push(entry);
+        }
+    }
+    for account in &input.accounts {
+        let Product::Deposit(deposit) = &account.product else { continue };
+        if account.opened > input.closed_through {
+            continue;
+        }
+        report.coverage.deposits += 1;
+        let account_entries = entries.get(account.account.as_str()).map_or(&[][..], Vec::as_slice);
+        let audited =
+            DepositAudit { account, deposit, entries: account_entries, through: input.closed_through };
+        if audited.run(&rates, expected, report).is_none() {
+            report.add("deposit.rate", &account.account, "missing or invalid rate");
+        }
+    }
+}
+
+struct DepositAudit<'a, 'b> {
+    account: &'b Account,
+    deposit: &'b Deposit,
+    entries: &'a [&'b Entry],
+    through: Date,
+}
+
+impl<'b> DepositAudit<'_, 'b> {
+    /// Returns `None` if a rate is missing or invalid.
+    fn run(&self, rates: &Rates<'b>, expected: &mut ExpectedBalances, report: &mut Report) -> Option<()> {
+        let (settled, accrued_minor) = self.recompute(rates)?;
+        report.coverage.settlements += settled.len() as u64;
+        let paid = self.check_payments(report, &settled);
+        // Interest payable = settled + accrued - paid, as of the last closed day.
+        let earned = settled.iter().filter(|settlement| settlement.settled_on <= self.through);
+        let earned: i128 = earned.map(|settlement| settlement.interest_minor).sum();
+        let owed = earned + accrued_minor - paid;
+        expected.add(&self.account.entity, self.account.currency, &self.deposit.accrued, owed);
+        Some(())
+    }
+
+    /// Sums movements by value date, excluding the account's own interest and tax.
+    fn movements(&self) -> BTreeMap<Date, i128> {
+        let of_interest = self.entries.iter().filter(|entry| {
+            matches!(entry.kind, Kind::Interest | Kind::Tax) && entry.code != self.account.principal
+        });
+        let own: HashSet<&str> = of_interest.map(|entry| entry.posting.as_str()).collect();
+        let mut movements = BTreeMap::new();
+        for entry in self.entries {
+            let moved = entry.code == self.account.principal
+                && !own.contains(entry.posting.as_str())
+                && entry.booked_on <= self.through;
+            if moved {
+                let day = entry.value_on.max(self.account.opened);
+                *movements.entry(day).or_default() += i128::from(entry.credit_minor);
+            }
+        }
+        movements
+    }
+
+    /// Returns the expected settlements, including a closure on the next day, and the rounded unsettled
+    /// accrual.
+    fn recompute(&self, rates: &Rates<'b>) -> Option<(Vec<Settlement>, i128)> {
+        let terms = &self.deposit.terms;
+        let mut movements = self.movements();
+        let mut settled = Vec::new();
+        let mut balance = 0_i128;
+        let mut carry = Fraction::zero();
+        let mut period = Period::begin(self.account.opened);
+        let mut day = self.account.opened;
+        let closing = self.account.closed.filter(|closed| *closed <= next_day(self.through));
+        let end = closing.unwrap_or(next_day(self.through));
+        let unit = if terms.whole_units { 10_i128.pow(self.account.currency.decimals().into()) } else { 1 };
+        while day < end {
+            balance += movements.remove(&day).unwrap_or(0);
+            let bearing = if balance < 0 { balance } else { balance / unit * unit };
+            period.add(self.account.opened, day, bearing, terms, rates)?;
+            if settles(day, &terms.settles_in, terms.settles_on) {
+                let settlement = self.settle(&period, &mut carry, day, next_day(day), rates)?;
+                if terms.compounds {
+                    let net = settlement.interest_minor - settlement.tax_minor;
+                    *movements.entry(next_day(day)).or_default() += net;
+                }
+                settled.push(settlement);
+                period = Period::begin(next_day(day));
+            }
+            day = next_day(day);
+        }
+        let mut accrued = 0;
+        if closing.is_none_or(|closed| closed > self.through) {
+            accrued = period.value(self.account.opened, self.through, terms, rates)?.plus(&carry).rounded();
+        }
+        if let Some(closed) = closing {
+            settled.push(self.settle(&period, &mut carry, closed, closed, rates)?);
+        }
+        Some((settled, accrued))
+    }
+
+    fn settle(
+        &self,
+        period: &Period<'b>,
+        carry: &mut Fraction,
+        rate_of: Date,
+        paid_on: Date,
+        rates: &Rates<'b>,
+    ) -> Option<Settlement> {
+        let terms = &self.deposit.terms;
+        let exact = period.value(self.account.opened, rate_of, terms, rates)?.plus(carry);
+        let interest_minor = exact.rounded();
+        let tax_minor = match &terms.tax {
+            None => 0,
+            Some(tax) => parse_rate(rates.on(rate_of, tax)?)?.scaled(interest_minor.max(0), 1).rounded(),
+        };
+        let left = exact.plus(&Fraction::new(-interest_minor, 1));
+        *carry = match terms.remainder {
+            Remainder::Carried => left.reduced(),
+            Remainder::Dropped => Fraction::zero(),
+        };
+        Some(Settlement { settled_on: rate_of, paid_on, interest_minor, tax_minor })
+    }
+
+    /// Compares actual with expected payments; returns the interest paid through the last closed day.
+    fn check_payments(&self, report: &mut Report, settled: &[Settlement]) -> i128 {
+        // Interest settled at end of day is paid on the next day.
+        let last = next_day(self.through);
+        let (mut interest, mut tax): (BTreeMap<Date, i128>, BTreeMap<Date, i128>) = Default::default();
+        let mut through_close = 0;
+        let mut backdated = false;
+        for entry in self.entries.iter().filter(|entry| entry.booked_on <= last) {
+            let minor = i128::from(entry.credit_minor);
+            if entry.kind == Kind::Interest && entry.code == self.deposit.accrued {
+                *interest.entry(entry.value_on).or_default() -= minor;
+                if entry.booked_on <= self.through {
+                    through_close -= minor;
+                }
+            } else if entry.kind == Kind::Tax && entry.code != self.account.principal {
+                *tax.entry(entry.value_on).or_default() += minor;
+            } else if entry.code == self.account.principal && entry.value_on < entry.booked_on {
+                backdated = true;
+            }
+        }
+        let at = &self.account.account;
+        let sum = |paid: &BTreeMap<Date, i128>| paid.values().sum::<i128>();
+        let due = |of: fn(&Settlement) -> i128| settled.iter().map(of).sum::<i128>();
+        report.compare("deposit.interest", at, sum(&interest), due(|s| s.interest_minor));
+        report.compare("deposit.tax", at, sum(&tax), due(|s| s.tax_minor));
+        if !backdated {
+            // Closure on the day after a settlement produces two payments with the same date.
+            let mut due: BTreeMap<Date, i128> = BTreeMap::new();
+            for settlement in settled {
+                *due.entry(settlement.paid_on).or_default() += settlement.interest_minor;
+            }
+            for (day, due) in due {
+                let paid = interest.get(&day).copied().unwrap_or(0);
+                report.compare("deposit.settlement", format!("{at} on {day}"), paid, due);
+            }
+        }
+        through_close
+    }
+}
+
+/// Accumulated balance (minor units × days) of a settlement period, by rate or, until fixed, by tier.
+struct Period<'b> {
+    from: Date,
+    by_rate: BTreeMap<RateText<'b>, i128>,
+    by_tier: BTreeMap<usize, i128>,
+}
+
+impl<'b> Period<'b> {
+    fn begin(from: Date) -> Self {
+        Self { from, by_rate: BTreeMap::new(), by_tier: BTreeMap::new() }
+    }
+
+    fn add(
+        &mut self,
+        opened: Date,
+        day: Date,
+        bearing: i128,
+        terms: &'b DepositTerms,
+        rates: &Rates<'b>,
+    ) -> Option<()> {
+        // Count from the period start because 30/360 is not additive.
+        let interest_days = days(terms.days, self.from, next_day(day)) - days(terms.days, self.from, day);
+        let rate_of = if terms.fixing == Fixing::OpeningDay { opened } else { day };
+        if bearing < 0 {
+            if let Some(overdraft) = &terms.overdraft {
+                let rate = rates.on(rate_of, overdraft)?;
+                *self.by_rate.entry(rate).or_default() += bearing * i128::from(interest_days);
+            }
+            return Some(());
+        }
+        for (tier, share) in split_by_tier(terms, bearing) {
+            let minor_days = share * i128::from(interest_days);
+            if terms.fixing == Fixing::SettlementDay {
+                *self.by_tier.entry(tier).or_default() += minor_days;
+            } else {
+                let rate = rates.on(rate_of, &terms.tiers[tier].rate)?;
+                *self.by_rate.entry(rate).or_default() += minor_days;
+            }
+        }
+        Some(())
+    }
+
+    /// Returns the period's interest if settled at the rates effective on `on`.
+    fn value(&self, opened: Date, on: Date, terms: &'b DepositTerms, rates: &Rates<'b>) -> Option<Fraction> {
+        let year = year(terms.days);
+        let mut sum = Fraction::zero();
+        for (rate, minor_days) in &self.by_rate {
+            sum = sum.plus(&parse_rate(*rate)?.scaled(*minor_days, year));
+        }
+        for (tier, minor_days) in &self.by_tier {
+            let rate = rates.on(on.max(opened), &terms.tiers[*tier].rate)?;
+            sum = sum.plus(&parse_rate(rate)?.scaled(*minor_days, year));
+        }
+        Some(sum)
+    }
+}
+
+/// Splits a balance into (tier, amount) pairs.
+fn split_by_tier(terms: &DepositTerms, bearing: i128) -> Vec<(usize, i128)> {
+    let begins = |tier: usize| i128::from(terms.tiers[tier].from_minor);
+    let mut reached = (0..terms.tiers.len()).filter(|tier| begins(*tier) <= bearing);
+    if terms.marginal {
+        let ends = |tier: usize| if tier + 1 < terms.tiers.len() { begins(tier + 1) } else { i128::MAX };
+        reached.map(|tier| (tier, bearing.min(ends(tier)) - begins(tier))).collect()
+    } else {
+        reached.next_back().map(|tier| (tier, bearing)).into_iter().collect()
+    }
+}

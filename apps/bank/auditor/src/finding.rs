@@ -1,0 +1,93 @@
+//! Audit findings and the audit report.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// Maximum findings listed per rule. All findings are counted.
+pub const FINDINGS_PER_RULE_MAX: usize = 100;
+
+/// A discrepancy found by the audit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Finding {
+    /// Stable rule ID, such as `posting.unbalanced`.
+    pub rule: String,
+    /// The affected posting, account or GL line.
+    pub at: String,
+    /// Actual and expected values.
+    pub detail: String,
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} at {}: {}", self.rule, self.at, self.detail)
+    }
+}
+
+/// Result of an audit.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Report {
+    /// Findings, at most [`FINDINGS_PER_RULE_MAX`] per rule.
+    pub findings: Vec<Finding>,
+    /// Total findings per rule.
+    pub counts: BTreeMap<String, u64>,
+    /// Distinguishes a clean audit from an empty one.
+    pub coverage: Coverage,
+}
+
+/// Counts of audited items.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Coverage {
+    /// Entries.
+    pub entries: u64,
+    /// Postings.
+    pub postings: u64,
+    /// Accounts with their balances.
+    pub balances: u64,
+    /// Deposits whose interest was recomputed.
+    pub deposits: u64,
+    /// Settlements of interest that were recomputed.
+    pub settlements: u64,
+    /// Time deposits that were recomputed.
+    pub time_deposits: u64,
+    /// Loans that were recomputed.
+    pub loans: u64,
+    /// Overdrawn accounts.
+    pub overdrafts: u64,
+    /// Account-days with fees due.
+    pub fees: u64,
+    /// Customer receivables.
+    pub receivables: u64,
+    /// Payments to and from other banks.
+    pub payments: u64,
+    /// Exchanges between currencies.
+    pub exchanges: u64,
+    /// GL lines closed at year end.
+    pub closed_results: u64,
+    /// Lines of the general ledger.
+    pub lines: u64,
+}
+
+impl Report {
+    /// True if nothing was found.
+    pub fn is_clean(&self) -> bool {
+        self.counts.is_empty()
+    }
+
+    pub(crate) fn add(&mut self, rule: &str, at: impl fmt::Display, detail: impl fmt::Display) {
+        let count = self.counts.entry(rule.to_owned()).or_default();
+        *count += 1;
+        if *count <= FINDINGS_PER_RULE_MAX as u64 {
+            let (at, detail) = (at.to_string(), detail.to_string());
+            self.findings.push(Finding { rule: rule.to_owned(), at, detail });
+        }
+    }
+
+    /// Adds a finding if the amounts differ.
+    pub(crate) fn compare(&mut self, rule: &str, at: impl fmt::Display, actual: i128, expected: i128) {
+        if actual != expected {
+            self.add(rule, at, format!("found {actual}, expected {expected}"));
+        }
+    }
+}

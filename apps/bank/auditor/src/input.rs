@@ -1,0 +1,433 @@
+//! Audit input: contract terms, ledger entries, and the balances reported by the bank.
+
+mod products;
+
+pub use products::{
+    DayCount, Deposit, DepositTerms, Fixing, FloatingTerms, Loan, Method, NoticeCancellation, NoticeRecord,
+    PrepaymentRecord, Product, RateRef, Remainder, Revolving, RollConvention, Term, Tier, TimeDeposit,
+};
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+
+use crate::currency::Currency;
+
+/// Ledger snapshot of one or more units.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AuditInput {
+    /// Last closed business day. Interest and loans are audited through its end.
+    pub closed_through: Date,
+    /// All accounts, including closed ones.
+    pub accounts: Vec<Account>,
+    /// Every entry, in any order.
+    pub entries: Vec<Entry>,
+    /// Fees and limits per account. Unlisted accounts have none.
+    pub conditions: Vec<Conditions>,
+    /// Published rates.
+    pub rates: Vec<PostedRate>,
+    /// Classification and provisioning parameters, oldest first.
+    pub risk: Vec<Risk>,
+    /// Holiday calendars, oldest first.
+    pub holidays: Vec<Holidays>,
+    /// Last entry number of each closed day.
+    pub closings: Vec<Closing>,
+    /// Internal clearing configuration. If `None`, every posting must balance per booking entity.
+    pub clearing: Option<Clearing>,
+    /// Customer receivables, if any.
+    pub receivables: Option<Receivables>,
+    /// Interbank payments, if any.
+    pub interbank: Option<Interbank>,
+    /// GL code of the overdraft loss allowance, if provisioned.
+    pub overdraft_allowance: Option<String>,
+    /// GL code of retained earnings; `None` skips the year-end audit.
+    pub retained_profit: Option<String>,
+    /// Foreign exchange rates and deals.
+    pub exchanges: Exchanges,
+    /// Reported account balances as of the last entry.
+    pub balances: Vec<ReportedBalance>,
+    /// Reported trial balance at the end of `closed_through`.
+    pub trial: Vec<ReportedLine>,
+}
+
+/// A booking entity: one branch of one member.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+pub struct BookingEntity {
+    /// The member credit union.
+    pub member: String,
+    /// Branch ID.
+    pub branch: String,
+}
+
+/// Internal clearing hierarchy: branches clear with their member's clearing desk, and desks with the centre.
+/// Members settle daily.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Clearing {
+    /// The member that acts as the clearing centre.
+    pub centre: String,
+    /// Branch ID of every member's clearing desk.
+    pub desk: String,
+    /// GL code of interbranch positions.
+    pub branches: String,
+    /// GL code of intermember positions.
+    pub members: String,
+}
+
+/// Interbank payment accounts and clearing records.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Interbank {
+    /// GL code of outbound payments in transit.
+    pub in_transit: String,
+    /// GL code of the bank's settlement account at the clearing system.
+    pub nostro: String,
+    /// Final payment records from the clearing system. Unlisted payments are in flight.
+    pub records: Vec<ClearingRecord>,
+}
+
+/// The clearing system's record of a payment.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ClearingRecord {
+    /// Sender's payment ID; the posting ID for outbound payments.
+    pub payment: String,
+    /// Payment direction.
+    pub direction: PaymentDirection,
+    /// Amount in minor units.
+    pub minor: i64,
+    /// Final status.
+    pub outcome: ClearingOutcome,
+}
+
+/// Foreign exchange rates and deals.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Exchanges {
+    /// Published rates.
+    pub rates: Vec<ExchangeRate>,
+    /// Rates applied to each exchange posting.
+    pub deals: Vec<Exchange>,
+}
+
+/// Buying and selling rates in CNY per unit of a currency.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ExchangeRate {
+    /// Currency.
+    pub currency: Currency,
+    /// Effective time.
+    pub since: Timestamp,
+    /// Bank's buying rate, such as `7.1234`.
+    pub buying: String,
+    /// Bank's selling rate.
+    pub selling: String,
+}
+
+/// Rates applied to an exchange posting.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Exchange {
+    /// Posting ID.
+    pub posting: String,
+    /// Deal time.
+    pub at: Timestamp,
+    /// Buying rate of the source currency; `None` for CNY.
+    pub bought_at: Option<String>,
+    /// Selling rate of the target currency; `None` for CNY.
+    pub sold_at: Option<String>,
+}
+
+/// Direction of an interbank payment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum PaymentDirection {
+    /// To another bank.
+    Out,
+    /// From another bank.
+    In,
+}
+
+/// Final status of an interbank payment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum ClearingOutcome {
+    /// Credited to the beneficiary.
+    Settled,
+    /// Rejected.
+    Rejected,
+}
+
+/// An account and its contract terms.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Account {
+    /// Account number.
+    pub account: String,
+    /// Booking entity (member and branch).
+    pub entity: BookingEntity,
+    /// Currency.
+    pub currency: Currency,
+    /// Opening date, or a loan's disbursement date.
+    pub opened: Date,
+    /// Closure date.
+    pub closed: Option<Date>,
+    /// Minimum permitted balance; ignored for loans.
+    pub limit_minor: i64,
+    /// GL code of the principal.
+    pub principal: String,
+    /// Product terms.
+    pub product: Product,
+}
+
+/// An entry: one line of a posting.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Entry {
+    /// Entry number, increasing in posting order per account.
+    pub number: u64,
+    /// Posting ID.
+    pub posting: String,
+    /// Posting type.
+    pub kind: Kind,
+    /// Customer account; `None` for internal accounts.
+    pub account: Option<String>,
+    /// Booking entity (member and branch).
+    pub entity: BookingEntity,
+    /// General ledger code.
+    pub code: String,
+    /// Currency.
+    pub currency: Currency,
+    /// Amount: positive for credit, negative for debit.
+    pub credit_minor: i64,
+    /// Booking date.
+    pub booked_on: Date,
+    /// Value date.
+    pub value_on: Date,
+    /// Sender's ID of the related interbank payment.
+    pub payment: Option<String>,
+    /// ID of the posting that this one refunds: a returned payment or its fee.
+    pub refund_of: Option<String>,
+}
+
+/// Posting types that the audit distinguishes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Kind {
+    /// Interest payment.
+    Interest,
+    /// Withholding tax.
+    Tax,
+    /// Loan repayment.
+    Repayment,
+    /// Accrual.
+    Accrual,
+    /// Cash paid in by a customer.
+    Deposit,
+    /// Cash paid out to a customer.
+    Withdrawal,
+    /// A customer's payment to another account.
+    Transfer,
+    /// A customer's payment to an account of another bank.
+    Payment,
+    /// Transaction fee.
+    Fee,
+    /// Currency exchange.
+    Exchange,
+    /// Year-end closing entry.
+    YearEnd,
+    /// Any other posting.
+    Other,
+}
+
+/// A published rate.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PostedRate {
+    /// Name.
+    pub name: String,
+    /// Effective date.
+    pub from: Date,
+    /// A percentage, such as `0.35%`.
+    pub rate: String,
+}
+
+/// Loan classification and provisioning parameters.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Risk {
+    /// Effective date.
+    pub from: Date,
+    /// Days overdue after which a loan is non-accrual.
+    pub suspended_after_days: u32,
+    /// Days-overdue thresholds for special mention, substandard, doubtful and loss.
+    pub class_after_days: [u32; 4],
+    /// Provision rate per class, such as `2%`.
+    pub provision_rates: [String; 5],
+}
+
+/// An effective-dated holiday calendar. Unlisted weekdays are business days.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Holidays {
+    /// Effective date.
+    pub from: Date,
+    /// Public holidays.
+    pub closed: BTreeSet<Date>,
+    /// Working weekend days.
+    pub worked: BTreeSet<Date>,
+}
+
+/// A closed business day and its entry high-water mark.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Closing {
+    /// The day.
+    pub day: Date,
+    /// Highest entry number at closing.
+    pub last_entry: u64,
+}
+
+/// An account balance reported by the bank.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportedBalance {
+    /// Account number.
+    pub account: String,
+    /// Balance, positive for credit.
+    pub balance_minor: i64,
+}
+
+/// A trial balance line reported by the bank.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReportedLine {
+    /// Booking entity (member and branch).
+    pub entity: BookingEntity,
+    /// Currency.
+    pub currency: Currency,
+    /// GL code.
+    pub code: String,
+    /// Sum of debits.
+    pub debits_minor: i128,
+    /// Sum of credits.
+    pub credits_minor: i128,
+}
+
+/// Effective-dated fees and limits of an account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Conditions {
+    /// Account number.
+    pub account: String,
+    /// Effective date.
+    pub from: Date,
+    /// GL code of fee income.
+    pub income: String,
+    /// Opening fee, for accounts opened on or after `from`.
+    pub opening_minor: i64,
+    /// Month-end maintenance fee.
+    pub month_minor: i64,
+    /// Transaction fees, at most one per kind.
+    pub fees: Vec<Fee>,
+    /// Minimum balance after a transfer, payment or withdrawal.
+    pub balance_min_minor: Option<i64>,
+    /// Maximum balance after a credit.
+    pub balance_max_minor: Option<i64>,
+    /// Per-transaction debit limit.
+    pub transaction_max_minor: Option<i64>,
+    /// Daily debit limit.
+    pub day_max_minor: Option<i64>,
+}
+
+/// A percentage fee with a floor and a cap. A flat fee uses `0%`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Fee {
+    /// [`Kind::Deposit`], [`Kind::Withdrawal`], [`Kind::Transfer`] or [`Kind::Payment`], counted separately.
+    pub kind: Kind,
+    /// Free transactions per calendar month.
+    pub free: u32,
+    /// A percentage, such as `0.1%`.
+    pub rate: String,
+    /// Minimum fee.
+    pub min_minor: i64,
+    /// Maximum fee.
+    pub max_minor: Option<i64>,
+}
+
+/// Audit input for customer receivables. Each entry on their GL code identifies the debtor's account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Receivables {
+    /// GL code.
+    pub code: String,
+    /// Accounts with blocks, holds or dormancy, from which less than the balance may have been collected.
+    pub restricted: BTreeSet<String>,
+    /// Dormancy periods. Accounts dormant at month end pay no maintenance fee.
+    pub dormant: Vec<DormancyPeriod>,
+    /// Whether the conditions cover all fee income. False if prepayment fees are missing from the input.
+    pub income_complete: bool,
+}
+
+/// A dormancy period. The state is ambiguous on its first and last day.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DormancyPeriod {
+    /// Account number.
+    pub account: String,
+    /// First day.
+    pub from: Date,
+    /// Last day; `None` if still dormant.
+    pub until: Option<Date>,
+}
+
+/// (booking entity, currency, GL code).
+pub(crate) type Line = (BookingEntity, Currency, String);
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+
+    /// (posting, kind, account, GL code, currency, credit amount, (booking date, value date)).
+    pub(crate) type Line<'a> = (&'a str, Kind, Option<&'a str>, &'a str, &'a str, i64, (Date, Date));
+
+    pub(crate) fn input_from(closed_through: Date, lines: &[Line<'_>]) -> AuditInput {
+        let entity = BookingEntity { member: "qingshen".into(), branch: "1".into() };
+        let entry = |(number, line): (u64, &Line<'_>)| {
+            let (posting, kind, account, code, currency, credit_minor, (booked_on, value_on)) = *line;
+            Entry {
+                number,
+                posting: posting.into(),
+                kind,
+                account: account.map(Into::into),
+                entity: entity.clone(),
+                code: code.into(),
+                currency: currency.parse().unwrap(),
+                credit_minor,
+                booked_on,
+                value_on,
+                payment: None,
+                refund_of: None,
+            }
+        };
+        AuditInput {
+            closed_through,
+            accounts: Vec::new(),
+            entries: (1..).zip(lines).map(entry).collect(),
+            conditions: Vec::new(),
+            rates: Vec::new(),
+            risk: Vec::new(),
+            holidays: Vec::new(),
+            closings: Vec::new(),
+            clearing: None,
+            receivables: None,
+            interbank: None,
+            overdraft_allowance: None,
+            retained_profit: None,
+            exchanges: Exchanges::default(),
+            balances: Vec::new(),
+            trial: Vec::new(),
+        }
+    }
+}

@@ -1,0 +1,291 @@
+//! Deposit and loan terms in the auditor's input.
+
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+
+/// Product terms of an account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Product {
+    /// Bears no interest.
+    Plain,
+    /// A demand deposit with daily accrual.
+    Deposit(Deposit),
+    /// A fixed-term or notice deposit.
+    Time(TimeDeposit),
+    /// A loan with a schedule.
+    Loan(Loan),
+    /// Interest-bearing with unknown terms. Its principal code and these accrual codes are excluded from
+    /// subledger reconciliation in its booking entity.
+    UnknownTerms(Vec<String>),
+}
+
+/// A deposit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Deposit {
+    /// GL code of accrued interest payable.
+    pub accrued: String,
+    /// Interest terms.
+    pub terms: DepositTerms,
+}
+
+/// Interest terms of a demand deposit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DepositTerms {
+    /// Balance tiers, ascending from 0.
+    pub tiers: Vec<Tier>,
+    /// Whether each band earns its own rate, rather than the whole balance the highest tier's.
+    pub marginal: bool,
+    /// Rate fixing date.
+    pub fixing: Fixing,
+    /// Day count convention.
+    pub days: DayCount,
+    /// Settlement months; empty if there is no periodic settlement.
+    pub settles_in: Vec<i8>,
+    /// Settlement day, clamped to the month end.
+    pub settles_on: i8,
+    /// Whether settled interest is capitalized the next day rather than paid to another account.
+    pub compounds: bool,
+    /// True if only whole units of the currency bear interest.
+    pub whole_units: bool,
+    /// Treatment of the rounding remainder.
+    pub remainder: Remainder,
+    /// Withholding tax rate, evaluated on the settlement day.
+    pub tax: Option<RateRef>,
+    /// Overdraft rate, evaluated daily.
+    pub overdraft: Option<RateRef>,
+}
+
+/// Treatment of the rounding remainder at settlement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Remainder {
+    /// Carried into the next period.
+    Carried,
+    /// Discarded.
+    Dropped,
+}
+
+/// A tier by balance.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Tier {
+    /// Lower bound in minor units.
+    pub from_minor: i64,
+    /// Annual rate.
+    pub rate: RateRef,
+}
+
+/// A literal percentage or a reference to a posted rate.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RateRef {
+    /// A percentage, such as `0.35%`.
+    Fixed(String),
+    /// Rate name and spread, such as `-0.1%`.
+    Posted(String, String),
+}
+
+/// Rate fixing date.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Fixing {
+    /// Each day's own rate.
+    EachDay,
+    /// The rate of the settlement or closure day.
+    SettlementDay,
+    /// The rate of the opening day.
+    OpeningDay,
+}
+
+/// Day count convention (2006 ISDA Definitions, section 4.16).
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum DayCount {
+    /// Actual/360 (paragraph e).
+    #[serde(rename = "ACT/360")]
+    Act360,
+    /// Actual/365 Fixed (paragraph d).
+    #[serde(rename = "ACT/365F")]
+    Act365F,
+    /// Bond basis (paragraph f).
+    #[serde(rename = "30/360")]
+    Thirty360,
+    /// Eurobond basis (paragraph g).
+    #[serde(rename = "30E/360")]
+    ThirtyE360,
+    /// 30 days per whole month, for loan periods and fixed terms.
+    #[serde(rename = "months")]
+    Months,
+}
+
+/// A fixed-term or notice deposit, funded once.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TimeDeposit {
+    /// GL code of accrued interest payable.
+    pub accrued: String,
+    /// Contract rate, fixed at the start of a term or, for notice deposits, at withdrawal.
+    pub rate: RateRef,
+    /// Demand rate for non-compliant withdrawals, evaluated on the withdrawal date.
+    pub current: RateRef,
+    /// Term; `None` for a notice deposit.
+    pub term: Option<Term>,
+    /// Notice period in days and minimum withdrawal; `None` for a fixed term.
+    pub notice_terms: Option<(u16, i64)>,
+    /// Notices in chronological order; at most one is active at a time.
+    pub notices: Vec<NoticeRecord>,
+    /// Withholding tax rate, evaluated on the payment date.
+    pub tax: Option<RateRef>,
+}
+
+/// Term of a fixed-term deposit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Term {
+    /// Length in months.
+    pub months: u16,
+    /// Day count convention.
+    pub days: DayCount,
+    /// Whether principal and interest roll over at maturity.
+    pub renews: bool,
+    /// Business day convention for the maturity date; `None` means unadjusted.
+    pub convention: Option<RollConvention>,
+}
+
+/// A withdrawal notice.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NoticeRecord {
+    /// Notice date.
+    pub given: Date,
+    /// Notified withdrawal date.
+    pub withdraws: Date,
+    /// Amount in minor units.
+    pub minor: i64,
+    /// Cancellation, if any.
+    pub cancelled: Option<NoticeCancellation>,
+}
+
+/// Cancellation time of a notice, ordered relative to withdrawals on the same day.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NoticeCancellation {
+    /// The business day.
+    pub on: Date,
+    /// Number of the last entry before the cancellation.
+    pub after_entry: u64,
+}
+
+impl NoticeCancellation {
+    /// A cancellation after all entries of `day`.
+    pub const fn at_end_of(day: Date) -> Self {
+        Self { on: day, after_entry: i64::MAX.unsigned_abs() }
+    }
+}
+
+/// A loan, disbursed on its account's opening date.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Loan {
+    /// Original principal.
+    pub principal_minor: i64,
+    /// Initial annual rate, such as `4.35%`.
+    pub rate: String,
+    /// Floating-rate terms; `None` for a fixed rate.
+    pub floating: Option<FloatingTerms>,
+    /// Amortization method.
+    pub method: Method,
+    /// Day count of an instalment period.
+    pub days: DayCount,
+    /// Months between due dates.
+    pub every_months: u16,
+    /// Number of instalments.
+    pub periods: u16,
+    /// Penalty rate multiplier, such as `1.5`.
+    pub penalty_factor: String,
+    /// Whether overdue interest bears penalty interest.
+    pub penalty_compounds: bool,
+    /// Day count convention for penalty interest.
+    pub penalty_days: DayCount,
+    /// Grace period in days.
+    pub grace_days: u16,
+    /// Business day convention for due dates; `None` means unadjusted.
+    pub convention: Option<RollConvention>,
+    /// GL code of accrued interest receivable.
+    pub accrued: String,
+    /// GL code of penalty interest receivable.
+    pub penalty_accrued: String,
+    /// Code of the loss allowance.
+    pub allowance: String,
+    /// Billing terms of revolving credit. If set, principal, rate, method, days and periods are ignored.
+    pub revolving: Option<Revolving>,
+    /// Prepayments in chronological order.
+    pub prepayments: Vec<PrepaymentRecord>,
+    /// Write-off date.
+    pub written_off: Option<Date>,
+}
+
+/// Annual repricing terms. The rate is floored at zero.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct FloatingTerms {
+    /// Benchmark rate and spread.
+    pub rate: RateRef,
+    /// Whether the loan reprices on 1 January rather than on its anniversary.
+    pub at_new_year: bool,
+}
+
+/// Monthly billing of revolving credit; a bill is due on the next billing date. Interest accrues on the exact
+/// balance and remainders are carried.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Revolving {
+    /// Annual rate, evaluated daily.
+    pub rate: RateRef,
+    /// Day count convention.
+    pub days: DayCount,
+    /// Billing day, clamped to the month end.
+    pub billed_on: i8,
+    /// Minimum payment as a percentage of the unbilled balance, such as `5%`.
+    pub minimum: String,
+    /// Floor of the minimum payment, capped at the unbilled balance.
+    pub minimum_minor: i64,
+}
+
+/// A principal prepayment.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PrepaymentRecord {
+    /// Prepayment date.
+    pub on: Date,
+    /// Amount in minor units.
+    pub minor: i64,
+    /// Whether the prepayment shortens the term rather than reducing the instalment.
+    pub shorter: bool,
+}
+
+/// Amortization method.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Method {
+    /// The same amount every period.
+    EqualInstalments,
+    /// The same principal every period.
+    EqualPrincipal,
+    /// All principal at maturity.
+    Bullet,
+}
+
+/// Business day convention.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum RollConvention {
+    /// The next business day.
+    Following,
+    /// The next business day within the month, otherwise the previous one.
+    ModifiedFollowing,
+    /// The previous business day.
+    Preceding,
+}

@@ -1,0 +1,393 @@
+//! Audits loans by recomputing schedules, arrears, penalty interest, classification and provisions.
+
+mod schedule;
+
+use std::collections::{BTreeMap, HashMap};
+
+use jiff::civil::Date;
+
+use crate::Report;
+use crate::calendar::{adjust, days, days_between, months_later, next_day, settles, year};
+use crate::deposits::{Rates, parse_rate};
+use crate::fraction::Fraction;
+use crate::input::{
+    Account, AuditInput, DayCount, Entry, FloatingTerms, Kind, Loan, Method, PrepaymentRecord, Product, Risk,
+};
+use crate::ledger::ExpectedBalances;
+use schedule::{PaymentRule, Period, Row, amortize, payment_rule, schedule};
+
+pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report: &mut Report) {
+    let rates = Rates::new(input);
+    let mut entries: HashMap<&str, Vec<&Entry>> = HashMap::new();
+    for entry in input.entries.iter().filter(|entry| entry.booked_on <= input.closed_through) {
+        if let Some(account) = entry.account.as_deref() {
+            entries.entry(account).or_default().push(entry);
+        }
+    }
+    for account in &input.accounts {
+        let Product::Loan(loan) = &account.product else { continue };
+        if account.opened > input.closed_through {
+            continue;
+        }
+        report.coverage.loans += 1;
+        let scheduled =
+            if loan.revolving.is_some() { Some(Vec::new()) } else { schedule(loan, account.opened) };
+        let Some(rows) = scheduled else {
+            report.add("loan.agreement", &account.account, "contract terms yield no valid schedule");
+            continue;
+        };
+        let account_entries = entries.get(account.account.as_str()).map_or(&[][..], Vec::as_slice);
+        let mut replay = LoanReplay {
+            input,
+            account,
+            loan,
+            rates: &rates,
+            rows,
+            disbursed: if loan.revolving.is_some() { 0 } else { loan.principal_minor.into() },
+            unbilled: UnbilledInterest { from: account.opened, sum: Fraction::zero() },
+            penalty: Fraction::zero(),
+            paid: RepaymentTotals::default(),
+        };
+        if replay.run(account_entries, input.closed_through, report).is_none() {
+            report.add("loan.agreement", &account.account, "invalid rate or penalty factor");
+            continue;
+        }
+        replay.expect(input.closed_through, expected, report);
+    }
+}
+
+/// Cumulative repayments.
+#[derive(Default)]
+struct RepaymentTotals {
+    principal: i128,
+    interest: i128,
+    penalty: i128,
+}
+
+/// Revolving credit interest since the last bill, including the carried remainder.
+struct UnbilledInterest {
+    from: Date,
+    sum: Fraction,
+}
+
+struct LoanReplay<'b> {
+    input: &'b AuditInput,
+    account: &'b Account,
+    loan: &'b Loan,
+    rates: &'b Rates<'b>,
+    rows: Vec<Row>,
+    /// Total disbursed principal.
+    disbursed: i128,
+    unbilled: UnbilledInterest,
+    /// Unrounded chargeable penalty interest.
+    penalty: Fraction,
+    paid: RepaymentTotals,
+}
+
+impl<'b> LoanReplay<'b> {
+    /// The yearly rate on a day.
+    fn rate(&self, day: Date) -> Option<Fraction> {
+        if let Some(terms) = &self.loan.revolving {
+            return parse_rate(self.rates.on(day, &terms.rate)?);
+        }
+        let floating = self.loan.floating.as_ref();
+        match floating
+            .and_then(|floating| Some((floating, last_repricing(floating, self.account.opened, day)?)))
+        {
+            Some((floating, taken)) => {
+                Some(parse_rate(self.rates.on(taken, &floating.rate)?)?.floor_at_zero())
+            }
+            None => Fraction::percent(&self.loan.rate),
+        }
+    }
+
+    /// Computes interest from the period start to `to`, using rates known on `as_of`.
+    fn interest(&self, minor: i128, period: Period, to: Date, as_of: Date) -> Option<i128> {
+        let Period { from, due, interest_days } = period;
+        let elapsed = |day: Date| match self.loan.days {
+            _ if day >= due => interest_days,
+            DayCount::Months => days_between(from, day).min(interest_days),
+            count => days(count, from, day),
+        };
+        let (mut day, mut sum) = (from, Fraction::zero());
+        while day < to {
+            let minor_days = minor * i128::from(elapsed(next_day(day)) - elapsed(day));
+            let earned = self.rate(day.min(as_of))?.scaled(minor_days, year(self.loan.days));
+            sum = sum.plus(&earned).reduced();
+            day = next_day(day);
+        }
+        Some(sum.rounded())
+    }
+
+    /// Re-amortizes the remaining principal from the current period, using rates known on `as_of`.
+    fn reschedule(
+        &mut self,
+        remaining: i128,
+        rule: &PaymentRule,
+        periods: &[Period],
+        as_of: Date,
+    ) -> Option<()> {
+        let mut later = amortize(self.loan, &self.rate(as_of)?, remaining, rule, periods)?;
+        if let (Some(current), Some(period)) = (later.first_mut(), periods.first()) {
+            current.interest = self.interest(remaining, *period, period.due, as_of)?;
+            current.interest_open = current.interest;
+        }
+        self.rows.extend(later);
+        Some(())
+    }
+
+    /// Reschedules future instalments if the rate changes on `day`.
+    fn reprice(&mut self, day: Date) -> Option<()> {
+        if self.loan.floating.is_none() || day == self.account.opened {
+            return Some(());
+        }
+        let rate = self.rate(day)?;
+        if rate.equals(&self.rate(day.yesterday().ok()?)?) {
+            return Some(());
+        }
+        let later = self.rows.split_off(self.rows.iter().take_while(|row| row.is_past(day)).count());
+        let Some(remaining) = later.first().map(|row| row.opening) else { return Some(()) };
+        let periods: Vec<Period> = later.iter().map(|row| row.period).collect();
+        self.reschedule(remaining, &payment_rule(self.loan, &rate, remaining, &periods)?, &periods, day)
+    }
+
+    fn outstanding(&self) -> i128 {
+        self.disbursed - self.paid.principal
+    }
+
+    /// Accrues one day on the non-overdue revolving balance and issues the bill on billing days.
+    fn bill(&mut self, day: Date) -> Option<()> {
+        let loan: &'b Loan = self.loan;
+        let Some(terms) = &loan.revolving else { return Some(()) };
+        let overdue: i128 =
+            self.rows.iter().filter(|row| row.payable <= day).map(|row| row.principal_open).sum();
+        let from = self.unbilled.from;
+        let interest_days = days(terms.days, from, next_day(day)) - days(terms.days, from, day);
+        let minor_days = (self.outstanding() - overdue) * i128::from(interest_days);
+        let earned = self.rate(day)?.scaled(minor_days, year(terms.days));
+        self.unbilled.sum = self.unbilled.sum.plus(&earned);
+        let months: Vec<i8> = (1..=12).collect();
+        if !settles(day, &months, terms.billed_on) {
+            return Some(());
+        }
+        let interest = self.unbilled.sum.rounded();
+        let remaining = self.unbilled.sum.plus(&Fraction::new(-interest, 1)).reduced();
+        self.unbilled = UnbilledInterest { from: next_day(day), sum: remaining };
+        let mut due = next_day(day);
+        while !settles(due, &months, terms.billed_on) {
+            due = next_day(due);
+        }
+        let billed: i128 = self.rows.iter().map(|row| row.principal_open).sum();
+        let free = self.outstanding() - billed;
+        let share = Fraction::percent(&terms.minimum)?.scaled(free, 1).rounded();
+        let principal = share.max(terms.minimum_minor.into()).min(free);
+        let period = Period { from: next_day(day), due, interest_days: 0 };
+        self.rows.push(Row::new(period, free, principal, interest));
+        Some(())
+    }
+
+    /// Replays the loan day by day; `None` if a rate or factor is invalid.
+    fn run(&mut self, entries: &[&Entry], through: Date, report: &mut Report) -> Option<()> {
+        let factor = Fraction::decimal(&self.loan.penalty_factor)?;
+        let mut by_day: BTreeMap<Date, Vec<&Entry>> = BTreeMap::new();
+        let mut draws: BTreeMap<Date, i128> = BTreeMap::new();
+        for entry in entries {
+            if entry.kind == Kind::Repayment {
+                by_day.entry(entry.booked_on).or_default().push(entry);
+            } else if self.loan.revolving.is_some() && entry.code == self.account.principal {
+                *draws.entry(entry.booked_on).or_default() -= i128::from(entry.credit_minor);
+            }
+        }
+        let mut day = self.account.opened;
+        loop {
+            if self.loan.written_off == Some(day) {
+                return Some(());
+            }
+            self.adjust_due_dates(day);
+            self.expire_grace(day);
+            for prepayment in self.loan.prepayments.iter().filter(|prepayment| prepayment.on == day) {
+                self.prepay(prepayment)?;
+            }
+            for entry in by_day.remove(&day).unwrap_or_default() {
+                self.pay(entry, day, report);
+            }
+            self.disbursed += draws.remove(&day).unwrap_or(0);
+            self.bill(day)?;
+            self.reprice(day)?;
+            let penalty_rate = self.rate(day)?.times(&factor);
+            self.accrue_penalty(day, &penalty_rate);
+            if day >= through {
+                return Some(());
+            }
+            day = next_day(day);
+        }
+    }
+
+    /// Adjusts future due dates using the calendar effective on `day`.
+    fn adjust_due_dates(&mut self, day: Date) {
+        let (convention, calendars) = (self.loan.convention, &self.input.holidays);
+        for row in self.rows.iter_mut().filter(|row| row.is_open() && row.payable >= day) {
+            row.payable = adjust(row.period.due, convention, calendars, day).max(day);
+        }
+    }
+
+    /// Charges deferred penalty interest on instalments whose grace period has expired.
+    fn expire_grace(&mut self, day: Date) {
+        let grace = i64::from(self.loan.grace_days);
+        for row in self.rows.iter_mut().filter(|row| row.is_open() && days_between(row.payable, day) > grace)
+        {
+            self.penalty = self.penalty.plus(&row.in_grace);
+            row.in_grace = Fraction::zero();
+        }
+    }
+
+    /// Makes the prepaid principal and its interest due immediately, and reschedules the rest.
+    fn prepay(&mut self, prepayment: &PrepaymentRecord) -> Option<()> {
+        let at =
+            self.rows.iter().position(|row| (row.period.from..row.period.due).contains(&prepayment.on))?;
+        let later = self.rows.split_off(at);
+        let current = later.first()?;
+        let minor = i128::from(prepayment.minor);
+        // The day's own rate is only final at end of day.
+        let as_of = prepayment.on.yesterday().ok()?;
+        let rate = self.rate(as_of)?;
+        let interest = self.interest(minor, current.period, prepayment.on, as_of)?;
+        let periods: Vec<Period> = later.iter().map(|row| row.period).collect();
+        let remaining = current.opening - minor;
+        let instalments = match self.loan.method {
+            // Recompute the instalment at a single rate.
+            Method::EqualInstalments if prepayment.shorter => {
+                let whole = rate
+                    .scaled(current.opening * i128::from(current.period.interest_days), year(self.loan.days));
+                PaymentRule::Amount(current.principal + whole.rounded())
+            }
+            Method::EqualPrincipal if prepayment.shorter => PaymentRule::Principal(current.principal),
+            _ => payment_rule(self.loan, &rate, remaining, &periods)?,
+        };
+        let repaid = Period { due: prepayment.on, ..current.period };
+        self.rows.push(Row::new(repaid, current.opening, minor, interest));
+        self.reschedule(remaining, &instalments, &periods, as_of)
+    }
+
+    fn pay(&mut self, entry: &Entry, day: Date, report: &mut Report) {
+        let minor = i128::from(entry.credit_minor);
+        let mut remaining = minor;
+        // Revolving credit may be repaid early and beyond the billed amount.
+        let revolving = self.loan.revolving.is_some();
+        let due = self.rows.iter_mut().filter(|row| revolving || row.payable <= day);
+        if entry.code == self.account.principal {
+            self.paid.principal += minor;
+            due.for_each(|row| allocate(&mut row.principal_open, &mut remaining));
+            if revolving && self.outstanding() >= 0 {
+                remaining = 0;
+            }
+        } else if entry.code == self.loan.accrued {
+            self.paid.interest += minor;
+            due.for_each(|row| allocate(&mut row.interest_open, &mut remaining));
+        } else if entry.code == self.loan.penalty_accrued {
+            self.paid.penalty += minor;
+            remaining = (self.paid.penalty - self.penalty.rounded()).max(0);
+        }
+        if remaining != 0 || minor < 0 {
+            let detail = format!("entry {} pays {remaining} that was not due on {day}", entry.number);
+            report.add("loan.not_due", &self.account.account, detail);
+        }
+    }
+
+    /// Accrues one day of penalty interest on unpaid instalments.
+    fn accrue_penalty(&mut self, day: Date, rate: &Fraction) {
+        let (count, grace) = (self.loan.penalty_days, i64::from(self.loan.grace_days));
+        for row in self.rows.iter_mut().filter(|row| row.payable <= day) {
+            if !row.is_open() {
+                row.in_grace = Fraction::zero();
+                continue;
+            }
+            let interest_days = days(count, row.payable, next_day(day)) - days(count, row.payable, day);
+            let on = row.principal_open + if self.loan.penalty_compounds { row.interest_open } else { 0 };
+            let cost = rate.scaled(on * i128::from(interest_days), year(count));
+            let counts = days_between(row.payable, day) > grace;
+            let sum = if counts { &mut self.penalty } else { &mut row.in_grace };
+            *sum = sum.plus(&cost);
+        }
+    }
+
+    /// Adds the loan's expected GL balances at the end of `day`.
+    fn expect(&self, day: Date, expected: &mut ExpectedBalances, report: &mut Report) {
+        // A written-off loan has no remaining balances.
+        if self.loan.written_off.is_some_and(|write_off_date| write_off_date <= day) {
+            let codes = [&self.loan.accrued, &self.loan.penalty_accrued, &self.loan.allowance];
+            for code in codes.into_iter().chain([&self.account.principal]) {
+                expected.add(&self.account.entity, self.account.currency, code, 0);
+            }
+            return;
+        }
+        let Some(risk) = self.input.risk.iter().rfind(|risk| risk.from <= day) else {
+            return report.add("loan.agreement", &self.account.account, "no effective risk table");
+        };
+        let overdue = self.rows.iter().filter(|row| row.payable < day && row.is_open());
+        let overdue = overdue.map(|row| days_between(row.payable, day)).max().unwrap_or(0);
+        let overdue = u32::try_from(overdue).unwrap_or(u32::MAX);
+        let (mut interest, mut penalty) = (self.paid.interest, self.paid.penalty);
+        if overdue <= risk.suspended_after_days {
+            let accrued: i128 = match self.loan.revolving {
+                Some(_) => {
+                    self.rows.iter().map(|row| row.interest).sum::<i128>()
+                        + self.unbilled.sum.rounded().max(0)
+                }
+                None => self.rows.iter().map(|row| earned(row, day)).sum(),
+            };
+            interest = interest.max(accrued);
+            penalty = penalty.max(self.penalty.rounded());
+        }
+        let outstanding = self.outstanding();
+        let Some(allowance) = provision(risk, overdue, outstanding) else {
+            return report.add("loan.agreement", &self.account.account, "invalid provision rate");
+        };
+        let mut add = |code: &str, credit| {
+            expected.add(&self.account.entity, self.account.currency, code, credit);
+        };
+        add(&self.loan.accrued, self.paid.interest - interest);
+        add(&self.loan.penalty_accrued, self.paid.penalty - penalty);
+        add(&self.loan.allowance, allowance);
+        add(&self.account.principal, -outstanding);
+    }
+}
+
+/// Returns the provision for an amount `overdue` days past due; `None` if the rate is invalid.
+pub(crate) fn provision(risk: &Risk, overdue: u32, outstanding: i128) -> Option<i128> {
+    let class = risk.class_after_days.iter().filter(|after| overdue > **after).count();
+    Some(Fraction::percent(&risk.provision_rates[class])?.scaled(outstanding, 1).rounded())
+}
+
+/// Returns the last repricing date on or before `day`, if any.
+fn last_repricing(floating: &FloatingTerms, drawn: Date, day: Date) -> Option<Date> {
+    let mut years = (0..).map_while(|year| {
+        if floating.at_new_year {
+            Date::new(drawn.year() + 1 + year, 1, 1).ok()
+        } else {
+            months_later(drawn, 12 * (i32::from(year) + 1))
+        }
+    });
+    let mut last = None;
+    while let Some(next) = years.next().filter(|next| *next <= day) {
+        last = Some(next);
+    }
+    last
+}
+
+fn allocate(open: &mut i128, remaining: &mut i128) {
+    let taken = (*open).min(*remaining).max(0);
+    *open -= taken;
+    *remaining -= taken;
+}
+
+/// Returns an instalment's straight-line accrued interest at the end of `day`.
+fn earned(row: &Row, day: Date) -> i128 {
+    let Period { from, due, .. } = row.period;
+    let (elapsed, all) = (days_between(from, next_day(day)), days_between(from, due));
+    if elapsed >= all {
+        row.interest
+    } else {
+        Fraction::new(row.interest * i128::from(elapsed.max(0)), all).rounded()
+    }
+}

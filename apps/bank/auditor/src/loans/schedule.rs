@@ -1,0 +1,139 @@
+//! The auditor's independent amortization schedules.
+
+use jiff::civil::Date;
+
+use crate::calendar::{days, months_later, year};
+use crate::fraction::Fraction;
+use crate::input::{DayCount, Loan, Method};
+
+/// Maximum instalments (100 years, monthly). Bounds the size of the annuity fraction.
+const PERIODS_MAX: u16 = 1_200;
+
+/// An instalment and its unpaid amounts.
+pub(super) struct Row {
+    pub(super) period: Period,
+    /// Due date after business-day adjustment.
+    pub(super) payable: Date,
+    /// Outstanding principal at the start of the period.
+    pub(super) opening: i128,
+    pub(super) principal: i128,
+    pub(super) interest: i128,
+    pub(super) principal_open: i128,
+    pub(super) interest_open: i128,
+    /// Penalty interest deferred during the grace period; waived on timely payment.
+    pub(super) in_grace: Fraction,
+}
+
+impl Row {
+    /// Creates an unpaid instalment.
+    pub(super) fn new(period: Period, opening: i128, principal: i128, interest: i128) -> Self {
+        Self {
+            period,
+            payable: period.due,
+            opening,
+            principal,
+            interest,
+            principal_open: principal,
+            interest_open: interest,
+            in_grace: Fraction::zero(),
+        }
+    }
+
+    pub(super) fn is_open(&self) -> bool {
+        self.principal_open > 0 || self.interest_open > 0
+    }
+
+    /// True if the instalment is payable or its period has ended by `day`.
+    pub(super) fn is_past(&self, day: Date) -> bool {
+        self.payable <= day || self.period.due <= day
+    }
+}
+
+/// An instalment period.
+#[derive(Clone, Copy)]
+pub(super) struct Period {
+    pub(super) from: Date,
+    pub(super) due: Date,
+    pub(super) interest_days: i64,
+}
+
+/// The amount that is constant across instalments.
+pub(super) enum PaymentRule {
+    /// Principal and interest together.
+    Amount(i128),
+    /// Principal.
+    Principal(i128),
+}
+
+/// Builds the schedule; `None` if the terms are invalid.
+pub(super) fn schedule(loan: &Loan, drawn: Date) -> Option<Vec<Row>> {
+    if loan.periods > PERIODS_MAX {
+        return None;
+    }
+    let mut periods = Vec::new();
+    let mut from = drawn;
+    for number in 1..=i32::from(loan.periods) {
+        let due = months_later(drawn, number * i32::from(loan.every_months))?;
+        let interest_days = match loan.days {
+            DayCount::Months => i64::from(loan.every_months) * 30,
+            count => days(count, from, due),
+        };
+        periods.push(Period { from, due, interest_days });
+        from = due;
+    }
+    let principal = i128::from(loan.principal_minor);
+    let rate = Fraction::percent(&loan.rate)?;
+    amortize(loan, &rate, principal, &payment_rule(loan, &rate, principal, &periods)?, &periods)
+}
+
+/// Computes the constant amount that amortizes `principal` over `periods`.
+pub(super) fn payment_rule(
+    loan: &Loan,
+    rate: &Fraction,
+    principal: i128,
+    periods: &[Period],
+) -> Option<PaymentRule> {
+    let count = i64::try_from(periods.len()).ok()?.max(1);
+    Some(match loan.method {
+        Method::EqualInstalments => {
+            // Solve principal · compound factor - instalment · annuity factor = 0.
+            let one = Fraction::new(1, 1);
+            let (mut compound_factor, mut annuity_factor) = (one.clone(), Fraction::zero());
+            for period in periods {
+                let growth = one.plus(&rate.scaled(period.interest_days.into(), year(loan.days)));
+                (compound_factor, annuity_factor) =
+                    (compound_factor.times(&growth), annuity_factor.times(&growth).plus(&one));
+            }
+            PaymentRule::Amount(compound_factor.scaled(principal, 1).divided(&annuity_factor)?.rounded())
+        }
+        Method::EqualPrincipal => PaymentRule::Principal(Fraction::new(principal, count).rounded()),
+        Method::Bullet => PaymentRule::Principal(0),
+    })
+}
+
+/// Amortizes the principal; the last instalment repays the remainder.
+pub(super) fn amortize(
+    loan: &Loan,
+    rate: &Fraction,
+    principal: i128,
+    rule: &PaymentRule,
+    periods: &[Period],
+) -> Option<Vec<Row>> {
+    let (mut opening, last) = (principal, periods.len().checked_sub(1)?);
+    let mut rows = Vec::new();
+    for (number, period) in periods.iter().enumerate() {
+        if opening == 0 {
+            break;
+        }
+        let interest = rate.scaled(opening * i128::from(period.interest_days), year(loan.days)).rounded();
+        let principal = match rule {
+            _ if number == last => opening,
+            PaymentRule::Amount(amount) => (amount - interest).max(0),
+            PaymentRule::Principal(principal) => *principal,
+        };
+        let principal = principal.min(opening);
+        rows.push(Row::new(*period, opening, principal, interest));
+        opening -= principal;
+    }
+    Some(rows)
+}

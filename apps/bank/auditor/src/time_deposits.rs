@@ -1,0 +1,279 @@
+//! Audits time deposit interest from contract terms, notices and principal movements.
+
+use std::collections::{BTreeMap, HashMap};
+use std::ops::Range;
+
+use jiff::civil::Date;
+
+use crate::Report;
+use crate::calendar::{adjust, days, days_between, months_later, next_day};
+use crate::deposits::{Rates, parse_rate};
+use crate::fraction::Fraction;
+use crate::input::{
+    Account, AuditInput, DayCount, Entry, Kind, NoticeRecord, Product, RateRef, Term, TimeDeposit,
+};
+use crate::ledger::ExpectedBalances;
+
+/// Year basis in days.
+const YEAR: i32 = 360;
+
+pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report: &mut Report) {
+    let rates = Rates::new(input);
+    let mut entries: HashMap<&str, Vec<&Entry>> = HashMap::new();
+    // Include the next, still open day: it carries the payments of the last settlement.
+    let last = next_day(input.closed_through);
+    for entry in input.entries.iter().filter(|entry| entry.booked_on <= last) {
+        if let Some(account) = entry.account.as_deref() {
+            entries.entry(account).or_default().push(entry);
+        }
+    }
+    for account in &input.accounts {
+        let Product::Time(deposit) = &account.product else { continue };
+        if account.opened > input.closed_through {
+            continue;
+        }
+        report.coverage.time_deposits += 1;
+        let own = entries.get(account.account.as_str()).map_or(&[][..], Vec::as_slice);
+        let mut replay = DepositReplay {
+            input,
+            account,
+            deposit,
+            rates: &rates,
+            principal: 0,
+            start: account.opened,
+            lapsed: Vec::new(),
+            exercised: Vec::new(),
+            paid: BTreeMap::new(),
+        };
+        let Some(accrued) = replay.run(own, input.closed_through) else {
+            report.add("time_deposit.rate", &account.account, "missing or invalid rate");
+            continue;
+        };
+        replay.compare(own, accrued, input.closed_through, expected, report);
+    }
+}
+
+/// Interest forfeited by a lapsed notice: (start, exclusive end, amount).
+type Forfeiture = (Date, Date, i128);
+
+struct DepositReplay<'b> {
+    input: &'b AuditInput,
+    account: &'b Account,
+    deposit: &'b TimeDeposit,
+    rates: &'b Rates<'b>,
+    principal: i128,
+    /// Start of the current term or of the notice deposit.
+    start: Date,
+    /// Forfeitures from lapsed notices.
+    lapsed: Vec<Forfeiture>,
+    /// Dates on which a notice was exercised.
+    exercised: Vec<Date>,
+    /// Expected interest and tax payments by day.
+    paid: BTreeMap<Date, (i128, i128)>,
+}
+
+fn forfeiture(notice: &NoticeRecord) -> Forfeiture {
+    (notice.given, notice.withdraws, notice.minor.into())
+}
+
+impl<'b> DepositReplay<'b> {
+    fn rate(&self, day: Date, rate: &'b RateRef) -> Option<Fraction> {
+        parse_rate(self.rates.on(day, rate)?)
+    }
+
+    fn pay(&mut self, day: Date, interest: &Fraction) -> Option<i128> {
+        let interest = interest.rounded();
+        let tax = match &self.deposit.tax {
+            Some(tax) => self.rate(day, tax)?.scaled(interest.max(0), 1).rounded(),
+            None => 0,
+        };
+        let sums = self.paid.entry(day).or_default();
+        *sums = (sums.0 + interest, sums.1 + tax);
+        Some(interest - tax)
+    }
+
+    /// Replays the deposit day by day and returns the final accrued interest.
+    fn run(&mut self, own: &[&Entry], through: Date) -> Option<i128> {
+        let mut movements: BTreeMap<Date, Vec<&Entry>> = BTreeMap::new();
+        let principal = |entry: &&&Entry| {
+            entry.code == self.account.principal && !matches!(entry.kind, Kind::Interest | Kind::Tax)
+        };
+        for entry in own.iter().filter(principal) {
+            movements.entry(entry.booked_on).or_default().push(entry);
+        }
+        let (mut day, mut accrued) = (self.account.opened, 0);
+        while day <= next_day(through) {
+            if let Some(term) = self.deposit.term.as_ref().filter(|_| self.principal > 0) {
+                self.process_maturity(term, day)?;
+            }
+            let expired: Vec<_> = self.expired_notices(day).collect();
+            self.lapsed.extend(expired);
+            let mut seen = 0;
+            for entry in movements.remove(&day).unwrap_or_default() {
+                self.cancel_notices(day, seen..entry.number);
+                seen = entry.number;
+                let minor = i128::from(entry.credit_minor);
+                // A maturity payout is not a withdrawal.
+                if minor < 0 && self.principal > 0 {
+                    let interest = self.withdraw(-minor, day)?;
+                    self.pay(day, &interest)?;
+                }
+                self.principal = (self.principal + minor).max(0);
+            }
+            self.cancel_notices(day, seen..u64::MAX);
+            if day == through && self.principal > 0 {
+                accrued = self.accrued(through)?.rounded();
+            }
+            day = next_day(day);
+        }
+        Some(accrued)
+    }
+
+    fn interest_days(&self, term: &Term, to: Date) -> i64 {
+        if term.days != DayCount::Months {
+            return days(term.days, self.start, to);
+        }
+        let mut months = 0;
+        while months_later(self.start, months + 1).is_some_and(|month| month <= to) {
+            months += 1;
+        }
+        let odd = months_later(self.start, months).map_or(0, |month| days_between(month, to));
+        i64::from(months) * 30 + odd
+    }
+
+    /// Renews or pays out the deposit if it matures on `day`.
+    fn process_maturity(&mut self, term: &Term, day: Date) -> Option<()> {
+        let ends = months_later(self.start, term.months.into())?;
+        if adjust(ends, term.convention, &self.input.holidays, day) > day {
+            return Some(());
+        }
+        let rate = self.rate(self.start, &self.deposit.rate)?;
+        let earned = rate.scaled(self.principal * i128::from(self.interest_days(term, day)), YEAR);
+        let net = self.pay(day, &earned)?;
+        (self.principal, self.start) = if term.renews { (self.principal + net, day) } else { (0, day) };
+        Some(())
+    }
+
+    /// Returns the unexercised notices that lapse on `day`.
+    fn expired_notices(&self, day: Date) -> impl Iterator<Item = Forfeiture> {
+        let expired = move |notice: &&NoticeRecord| {
+            notice.cancelled.is_none()
+                && next_day(notice.withdraws) == day
+                && !self.exercised.contains(&notice.withdraws)
+        };
+        self.deposit.notices.iter().filter(expired).map(forfeiture)
+    }
+
+    /// Applies the notice cancellations of `day` that follow an entry in `entries`.
+    fn cancel_notices(&mut self, day: Date, entries: Range<u64>) {
+        let cancelled = |notice: &&NoticeRecord| {
+            notice
+                .cancelled
+                .is_some_and(|cancelled| cancelled.on == day && entries.contains(&cancelled.after_entry))
+        };
+        self.lapsed.extend(self.deposit.notices.iter().filter(cancelled).map(forfeiture));
+    }
+
+    /// Returns the interest on a withdrawal.
+    fn withdraw(&mut self, minor: i128, day: Date) -> Option<Fraction> {
+        let current = self.rate(day, &self.deposit.current)?;
+        if let Some(term) = &self.deposit.term
+            && months_later(self.start, term.months.into())? <= day
+        {
+            // Between the unadjusted and the adjusted maturity.
+            let rate = self.rate(self.start, &self.deposit.rate)?;
+            return Some(rate.scaled(minor * i128::from(self.interest_days(term, day)), YEAR));
+        }
+        let Some((notice_days, minimum)) = self.deposit.notice_terms else {
+            return Some(current.scaled(minor * i128::from(days_between(self.start, day)), YEAR));
+        };
+        let own = self.rate(day, &self.deposit.rate)?;
+        let is_active = |notice: &&NoticeRecord| notice.withdraws == day && notice.cancelled.is_none();
+        let notice = self.deposit.notices.iter().find(is_active).filter(|_| !self.exercised.contains(&day));
+        let notified = notice.map_or(0, |notice| i128::from(notice.minor));
+        let eligible =
+            days_between(self.start, day) >= i64::from(notice_days) && minor >= i128::from(minimum);
+        let agreed = if eligible { notified.min(minor) } else { 0 };
+        let mut forfeitures: Vec<Forfeiture> = Vec::new();
+        for (given, to, amount) in &mut self.lapsed {
+            let part = minor.min(*amount);
+            *amount -= part;
+            forfeitures.push((*given, *to, part));
+        }
+        if let Some(notice) = notice {
+            self.exercised.push(day);
+            let rest = (notified - minor).min(self.principal - minor);
+            self.lapsed.push((notice.given, notice.withdraws, rest.max(0)));
+        }
+        let mut sum = Fraction::zero();
+        for (rate, part) in [(own, agreed), (current, minor - agreed)] {
+            let mut minor_days = part * i128::from(days_between(self.start, day));
+            for (given, to, amount) in &mut forfeitures {
+                let lost = part.min(*amount);
+                *amount -= lost;
+                minor_days -= lost * self.forfeited_days(*given, *to, day);
+            }
+            sum = sum.plus(&rate.scaled(minor_days, YEAR));
+        }
+        Some(sum)
+    }
+
+    /// Returns the forfeited days of a notice up to `day`.
+    fn forfeited_days(&self, given: Date, to: Date, day: Date) -> i128 {
+        days_between(given.max(self.start), to.min(day)).max(0).into()
+    }
+
+    /// Returns the interest accrued at the end of `day`, assuming contract terms are met.
+    fn accrued(&self, day: Date) -> Option<Fraction> {
+        let next = next_day(day);
+        if let Some(term) = &self.deposit.term {
+            let rate = self.rate(self.start, &self.deposit.rate)?;
+            return Some(rate.scaled(self.principal * i128::from(self.interest_days(term, next)), YEAR));
+        }
+        let (notice_days, minimum) = self.deposit.notice_terms?;
+        let eligible =
+            days_between(self.start, next) >= i64::from(notice_days) && self.principal >= minimum.into();
+        let rate = self.rate(day, if eligible { &self.deposit.rate } else { &self.deposit.current })?;
+        let mut minor_days = self.principal * i128::from(days_between(self.start, next));
+        for (given, to, amount) in self.lapsed.iter().copied().chain(self.expired_notices(next)) {
+            minor_days -= self.principal.min(amount) * self.forfeited_days(given, to, next);
+        }
+        Some(rate.scaled(minor_days, YEAR))
+    }
+
+    /// Compares actual with expected payments and adds the expected interest payable.
+    fn compare(
+        &self,
+        own: &[&Entry],
+        accrued: i128,
+        through: Date,
+        expected: &mut ExpectedBalances,
+        report: &mut Report,
+    ) {
+        let mut actual: BTreeMap<Date, (i128, i128)> = BTreeMap::new();
+        let mut owed = accrued;
+        for entry in own {
+            let minor = i128::from(entry.credit_minor);
+            if entry.kind == Kind::Interest && entry.code == self.deposit.accrued {
+                actual.entry(entry.booked_on).or_default().0 -= minor;
+                owed += if entry.booked_on <= through { minor } else { 0 };
+            } else if entry.kind == Kind::Tax && entry.code != self.account.principal {
+                actual.entry(entry.booked_on).or_default().1 += minor;
+            }
+        }
+        let at = &self.account.account;
+        let days: std::collections::BTreeSet<Date> = actual.keys().chain(self.paid.keys()).copied().collect();
+        for day in days {
+            let of = |sums: &BTreeMap<Date, (i128, i128)>| sums.get(&day).copied().unwrap_or_default();
+            report.compare(
+                "time_deposit.interest",
+                format!("{at} on {day}"),
+                of(&actual).0,
+                of(&self.paid).0,
+            );
+            report.compare("time_deposit.tax", format!("{at} on {day}"), of(&actual).1, of(&self.paid).1);
+            owed += if day <= through { of(&self.paid).0 } else { 0 };
+        }
+        expected.add(&self.account.entity, self.account.currency, &self.deposit.accrued, owed);
+    }
+}

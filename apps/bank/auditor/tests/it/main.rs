@@ -1,0 +1,7 @@
+//! Integration tests of the auditor.
+
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod clearing;
+mod fixtures;
+mod mutations;

@@ -1,0 +1,107 @@
+//! Role requirements and maker-checker rules for non-monetary operations.
+//!
+//! A test checks the table in `docs/concepts/banking/customers.md`.
+
+use crate::controls::limits::{Decision, MakerDenial, Role};
+
+/// A category of operations that has no amount known in advance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Duty {
+    /// Documents, relations and states of customers.
+    Customers,
+    /// Relations that let their holder operate a customer's accounts.
+    Mandates,
+    /// Account opening and non-monetary lifecycle transitions.
+    Accounts,
+    /// Loan write-offs.
+    WriteOffs,
+    /// Products and rates.
+    Catalog,
+    /// Members of the group, officers and their limits.
+    Staff,
+    /// Ending the business day.
+    BusinessDay,
+}
+
+impl Duty {
+    /// All variants, in documentation table order.
+    pub const ALL: [Self; 7] = [
+        Self::Customers,
+        Self::Mandates,
+        Self::Accounts,
+        Self::WriteOffs,
+        Self::Catalog,
+        Self::Staff,
+        Self::BusinessDay,
+    ];
+
+    /// Name used in the documentation table.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Customers => "customers",
+            Self::Mandates => "mandates",
+            Self::Accounts => "accounts",
+            Self::WriteOffs => "write-offs",
+            Self::Catalog => "catalog",
+            Self::Staff => "staff",
+            Self::BusinessDay => "business day",
+        }
+    }
+
+    /// Returns the minimum maker role and, if approval is required, the minimum checker role.
+    pub fn roles(self) -> (Role, Option<Role>) {
+        match self {
+            Self::Customers | Self::Accounts => (Role::Teller, None),
+            Self::Mandates => (Role::Teller, Some(Role::SeniorTeller)),
+            Self::WriteOffs => (Role::BranchManager, Some(Role::HeadOffice)),
+            Self::Catalog | Self::Staff => (Role::HeadOffice, Some(Role::HeadOffice)),
+            Self::BusinessDay => (Role::HeadOffice, None),
+        }
+    }
+
+    /// Authorizes a maker with the given role.
+    pub fn decide(self, maker: Role) -> Decision {
+        match self.roles() {
+            (lowest, _) if maker < lowest => Decision::Denied(MakerDenial::RoleTooLow),
+            (_, None) => Decision::Allowed,
+            // The checker must not rank below the maker.
+            (_, Some(checker)) => Decision::NeedsChecker(checker.max(maker)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn matches_documented_table() {
+        let role = |role| match role {
+            Role::Teller => "teller",
+            Role::SeniorTeller => "senior teller",
+            Role::BranchManager => "branch manager",
+            Role::HeadOffice => "head office",
+        };
+        let (_, table) = include_str!("../../../../../docs/concepts/banking/customers.md")
+            .split_once("<!-- duty-table")
+            .unwrap();
+        let mut rows = table.lines().skip(3);
+        for duty in Duty::ALL {
+            let (maker, checker) = duty.roles();
+            let alone = if checker.is_none() { role(maker) } else { "-" };
+            let row =
+                format!("| {} | {} | {alone} | {} |", duty.name(), role(maker), checker.map_or("-", role));
+            assert_eq!(rows.next(), Some(row.as_str()));
+            for maker in Role::ALL {
+                let decided = duty.decide(maker);
+                assert_eq!(
+                    matches!(decided, Decision::Denied(_)),
+                    maker < duty.roles().0,
+                    "{duty:?} {maker:?}"
+                );
+                assert_eq!(decided == Decision::Allowed, maker >= duty.roles().0 && checker.is_none());
+            }
+        }
+        assert_eq!(rows.next(), Some(""), "every row has a duty");
+    }
+}

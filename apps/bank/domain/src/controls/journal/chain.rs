@@ -1,0 +1,105 @@
+//! Journal records and the append side of the hash chain.
+
+use super::action::{AppendError, JournalAction};
+use super::digest::{Digest, FieldHasher};
+
+/// Name of a unit's journal. Included in every digest, so records cannot move between journals.
+#[derive(Debug, Clone, PartialEq, Eq, Hash)]
+pub struct JournalId(String);
+
+impl JournalId {
+    /// A journal's name: 1 to 63 visible ASCII characters; `None` for anything else.
+    pub fn new(name: impl Into<String>) -> Option<Self> {
+        let name = name.into();
+        let ok = (1..=63).contains(&name.len()) && name.bytes().all(|b| b.is_ascii_graphic());
+        ok.then_some(Self(name))
+    }
+
+    /// The name.
+    pub fn as_str(&self) -> &str {
+        &self.0
+    }
+
+    /// Returns the genesis digest.
+    fn origin(&self) -> Digest {
+        FieldHasher::new("dujiang journal origin 1").text(&self.0).digest()
+    }
+}
+
+/// A hash-chained journal record.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Record {
+    /// Gapless sequence number, from 1.
+    pub number: u64,
+    /// Digest of the previous record, or the genesis digest.
+    pub previous: Digest,
+    /// The recorded action.
+    pub action: JournalAction,
+    /// Digest of the journal ID and the fields above.
+    pub digest: Digest,
+}
+
+impl Record {
+    /// Recomputes the digest from the record's contents.
+    pub(super) fn compute_digest(&self, journal: &JournalId) -> Digest {
+        digest_of(journal, self.number, self.previous, &self.action)
+    }
+}
+
+fn digest_of(journal: &JournalId, number: u64, previous: Digest, action: &JournalAction) -> Digest {
+    let fields = FieldHasher::new("dujiang journal record 1")
+        .text(journal.as_str())
+        .number(number.into())
+        .bytes(previous.as_bytes());
+    action.encode(fields).digest()
+}
+
+/// A record's sequence number and digest, stored outside the journal.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Checkpoint {
+    /// Sequence number; 0 denotes genesis.
+    pub number: u64,
+    /// Record digest.
+    pub digest: Digest,
+}
+
+/// The head of a journal, used to append records.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Chain {
+    journal: JournalId,
+    head: Checkpoint,
+}
+
+impl Chain {
+    /// Starts an empty journal.
+    pub fn begin(journal: JournalId) -> Self {
+        let digest = journal.origin();
+        Self { journal, head: Checkpoint { number: 0, digest } }
+    }
+
+    /// Resumes a journal after `head`.
+    pub fn resume(journal: JournalId, head: Checkpoint) -> Self {
+        Self { journal, head }
+    }
+
+    /// The journal ID.
+    pub fn journal(&self) -> &JournalId {
+        &self.journal
+    }
+
+    /// Returns a checkpoint of the last record.
+    pub fn head(&self) -> Checkpoint {
+        self.head
+    }
+
+    /// Appends an action. Times are truncated to microseconds, the database's precision.
+    pub fn append(&mut self, action: JournalAction) -> Result<Record, AppendError> {
+        let action = action.in_microseconds();
+        action.check()?;
+        let number = self.head.number.checked_add(1).ok_or(AppendError::Full)?;
+        let previous = self.head.digest;
+        let digest = digest_of(&self.journal, number, previous, &action);
+        self.head = Checkpoint { number, digest };
+        Ok(Record { number, previous, action, digest })
+    }
+}

@@ -1,0 +1,143 @@
+//! Hash chain verification: locates and classifies the first tampered record.
+
+use super::chain::{Chain, Checkpoint, JournalId, Record};
+
+/// Result of a successful verification.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct VerifiedChain {
+    /// The last record.
+    pub head: Checkpoint,
+    /// Number of records after the last checkpoint, which have no external anchor.
+    pub unproven: u64,
+}
+
+/// The first integrity violation. `position` is the expected sequence number.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Tampering {
+    /// A record's contents or digest were changed.
+    #[error("record {position} was changed")]
+    Changed {
+        /// Sequence number.
+        position: u64,
+    },
+    /// A record is missing.
+    #[error("record {position} was removed")]
+    Removed {
+        /// Sequence number.
+        position: u64,
+    },
+    /// A record was inserted.
+    #[error("a record was inserted at position {position}")]
+    Inserted {
+        /// Expected sequence number.
+        position: u64,
+    },
+    /// Records were reordered.
+    #[error("found record {found} at position {position}")]
+    Reordered {
+        /// Expected sequence number.
+        position: u64,
+        /// Actual sequence number.
+        found: u64,
+    },
+    /// The chain is internally consistent but was rehashed.
+    #[error("checkpoint {position} does not match: the chain was rewritten after record {after}")]
+    Rewritten {
+        /// The last record that a checkpoint proves.
+        after: u64,
+        /// The checkpoint that differs.
+        position: u64,
+    },
+    /// The journal ends before a checkpoint.
+    #[error("the journal ends at record {last}, before checkpoint {checkpoint}")]
+    Truncated {
+        /// The last record.
+        last: u64,
+        /// The highest checkpoint.
+        checkpoint: u64,
+    },
+}
+
+/// Verifies the records after `from` (`None` for genesis) against `checkpoints`, given in any order. Verify
+/// long journals in chunks, each starting from the previous head.
+pub fn verify(
+    journal: &JournalId,
+    from: Option<Checkpoint>,
+    records: &[Record],
+    checkpoints: &[Checkpoint],
+) -> Result<VerifiedChain, Tampering> {
+    let mut head = from.unwrap_or_else(|| Chain::begin(journal.clone()).head());
+    let mut proven = head.number;
+    let mut checkpoints = checkpoints.to_vec();
+    checkpoints.sort_unstable_by_key(|checkpoint| checkpoint.number);
+    let first = checkpoints.partition_point(|checkpoint| checkpoint.number < head.number);
+    let mut ahead = checkpoints[first..].iter().peekable();
+    // A checkpoint may also cover the starting point.
+    while let Some(known) = ahead.next_if(|checkpoint| checkpoint.number == head.number) {
+        if known.digest != head.digest {
+            return Err(Tampering::Rewritten { after: 0, position: head.number });
+        }
+    }
+    for (at, record) in records.iter().enumerate() {
+        // No record can follow the maximum sequence number.
+        let Some(position) = head.number.checked_add(1) else {
+            return Err(Tampering::Inserted { position: head.number });
+        };
+        check_record(journal, head, &records[at..], record, position)?;
+        head = Checkpoint { number: record.number, digest: record.digest };
+        while let Some(known) = ahead.next_if(|checkpoint| checkpoint.number == position) {
+            if known.digest != record.digest {
+                return Err(Tampering::Rewritten { after: proven, position });
+            }
+            proven = position;
+        }
+    }
+    let highest = checkpoints.last().map_or(0, |checkpoint| checkpoint.number);
+    if highest > head.number {
+        return Err(Tampering::Truncated { last: head.number, checkpoint: highest });
+    }
+    Ok(VerifiedChain { head, unproven: head.number - proven })
+}
+
+/// Checks that `rest[0]` has the expected sequence number and follows `head`.
+fn check_record(
+    journal: &JournalId,
+    head: Checkpoint,
+    rest: &[Record],
+    record: &Record,
+    position: u64,
+) -> Result<(), Tampering> {
+    let digest_matches = |record: &Record| record.compute_digest(journal) == record.digest;
+    let follows = |record: &Record| {
+        record.number == position && record.previous == head.digest && digest_matches(record)
+    };
+    if follows(record) {
+        return Ok(());
+    }
+    let later = &rest[1..];
+    // The expected record comes next, so this one was inserted or swapped.
+    if later.first().is_some_and(follows) {
+        let swapped = record.number == position + 1 && digest_matches(record);
+        return Err(if swapped {
+            Tampering::Reordered { position, found: record.number }
+        } else {
+            Tampering::Inserted { position }
+        });
+    }
+    if later.iter().any(follows) {
+        return Err(Tampering::Reordered { position, found: record.number });
+    }
+    if !digest_matches(record) {
+        return Err(Tampering::Changed { position });
+    }
+    if record.number > position {
+        return Err(Tampering::Removed { position });
+    }
+    if record.number < position {
+        return Err(Tampering::Inserted { position });
+    }
+    // The record is self-consistent but has the wrong predecessor. If its successor links to it, the
+    // predecessor was modified and rehashed.
+    let original = later.first().is_none_or(|next| next.previous == record.digest);
+    Err(Tampering::Changed { position: if original && head.number > 0 { head.number } else { position } })
+}

@@ -1,0 +1,283 @@
+//! Teller authorization limits and maker-checker rules by role and amount.
+
+use serde::{Deserialize, Serialize};
+
+use crate::money::{Currency, Money};
+use crate::parties::{BranchId, MemberId};
+
+/// Maximum tiers per rule.
+pub const TIERS_MAX: usize = 12;
+/// Maximum number of rules.
+pub const RULES_MAX: usize = 1_000;
+
+/// Officer roles, in ascending rank.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Role {
+    /// Serves customers.
+    Teller,
+    /// Leads a counter.
+    SeniorTeller,
+    /// Leads a branch.
+    BranchManager,
+    /// Operations of the member's head office.
+    HeadOffice,
+}
+
+impl Role {
+    /// All roles, in ascending rank.
+    pub const ALL: [Self; 4] = [Self::Teller, Self::SeniorTeller, Self::BranchManager, Self::HeadOffice];
+}
+
+/// Channel through which an instruction arrives.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Channel {
+    /// In person at a branch.
+    Counter,
+    /// On paper or by file.
+    BackOffice,
+    /// By telephone: the caller is recognised by voice and questions.
+    Telephone,
+}
+
+/// Transaction type that a limit applies to.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum TransactionType {
+    /// Cash in.
+    CashDeposit,
+    /// Cash out.
+    CashWithdrawal,
+    /// From account to account.
+    Transfer,
+    /// Reversal of a posting.
+    Reversal,
+    /// Refund of a fee or interest.
+    Waiver,
+    /// Placing or lifting an account block, by blocked amount.
+    Block,
+    /// Granting a loan, credit limit or overdraft.
+    Credit,
+    /// Manual journal voucher, by total debits.
+    Voucher,
+}
+
+/// A bank employee.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Officer {
+    /// Officer ID.
+    pub id: String,
+    /// Role.
+    pub role: Role,
+    /// Employing member.
+    pub member: MemberId,
+    /// Home branch.
+    pub branch: BranchId,
+}
+
+/// Role requirements up to an amount.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Tier {
+    /// Inclusive upper bound in minor units.
+    pub up_to_minor: i64,
+    /// Minimum maker role.
+    pub maker: Role,
+    /// Minimum role that needs no checker; `None` always requires one.
+    pub exempt_role: Option<Role>,
+    /// Minimum checker role.
+    pub checker: Role,
+}
+
+/// Limits for one transaction type, channel and currency.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Rule {
+    /// Transaction type.
+    pub business: TransactionType,
+    /// Channel.
+    pub channel: Channel,
+    /// Currency.
+    pub currency: Currency,
+    /// Tiers in ascending order.
+    pub tiers: Vec<Tier>,
+    /// Daily total per officer without a checker, in minor units. Prevents splitting to evade approval.
+    pub exempt_daily_minor: i64,
+}
+
+/// A validated set of limit rules.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Limits(Vec<Rule>);
+
+/// An invalid limit rule.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("rule {rule}: {reason}")]
+pub struct InvalidRule {
+    /// Rule index, from 0.
+    pub rule: usize,
+    /// Description of the error.
+    pub reason: &'static str,
+}
+
+/// An authorization decision.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Decision {
+    /// Allowed without approval.
+    Allowed,
+    /// Requires approval by another officer of at least this role.
+    NeedsChecker(Role),
+    /// Denied.
+    Denied(MakerDenial),
+}
+
+/// Reason for denying a maker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum MakerDenial {
+    /// No rule matches (default deny).
+    #[error("no limit rule allows this transaction type, channel and currency")]
+    NoRule,
+    /// The amount is not positive.
+    #[error("amount must be positive")]
+    Amount,
+    /// Above the highest tier.
+    #[error("the amount exceeds the highest limit; head office must raise it first")]
+    AboveLimit,
+    /// The role is below the minimum maker role.
+    #[error("the officer's role is not authorized to submit this request")]
+    RoleTooLow,
+    /// The transaction belongs to another member.
+    #[error("officers can only act for their own member")]
+    OtherMember,
+}
+
+/// Reason for denying a checker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum CheckerDenial {
+    /// The checker is the maker.
+    #[error("self-approval is not allowed")]
+    SelfApproval,
+    /// The role does not suffice.
+    #[error("approval requires a higher role")]
+    RoleTooLow,
+    /// The maker belongs to another member.
+    #[error("officers can only approve for their own member")]
+    OtherMember,
+    /// The maker belongs to another branch.
+    #[error("only head office can approve for another branch")]
+    OtherBranch,
+}
+
+/// A transaction to authorize.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LimitRequest {
+    /// Transaction type.
+    pub business: TransactionType,
+    /// Channel.
+    pub channel: Channel,
+    /// Amount.
+    pub amount: Money,
+    /// Member that books the transaction.
+    pub member: MemberId,
+}
+
+impl Limits {
+    /// Validates that rules are unique and become stricter with the amount.
+    pub fn new(rules: Vec<Rule>) -> Result<Self, InvalidRule> {
+        if rules.len() > RULES_MAX {
+            return Err(InvalidRule { rule: RULES_MAX, reason: "too many rules" });
+        }
+        for (n, rule) in rules.iter().enumerate() {
+            let same = |other: &&Rule| key(other) == key(rule);
+            let reason = if rules[..n].iter().any(|other| same(&other)) {
+                Some("duplicate rule for this transaction type, channel and currency")
+            } else {
+                validate_rule(rule)
+            };
+            if let Some(reason) = reason {
+                return Err(InvalidRule { rule: n, reason });
+            }
+        }
+        Ok(Self(rules))
+    }
+
+    /// Authorizes a request. `used_today_minor` is the maker's total without a checker under this rule today.
+    pub fn decide(&self, maker: &Officer, request: &LimitRequest, used_today_minor: i64) -> Decision {
+        if maker.member != request.member {
+            return Decision::Denied(MakerDenial::OtherMember);
+        }
+        if request.amount.minor <= 0 {
+            return Decision::Denied(MakerDenial::Amount);
+        }
+        let requested = (request.business, request.channel, request.amount.currency);
+        let Some(rule) = self.0.iter().find(|rule| key(rule) == requested) else {
+            return Decision::Denied(MakerDenial::NoRule);
+        };
+        let Some(tier) = rule.tiers.iter().find(|tier| request.amount.minor <= tier.up_to_minor) else {
+            return Decision::Denied(MakerDenial::AboveLimit);
+        };
+        if maker.role < tier.maker {
+            return Decision::Denied(MakerDenial::RoleTooLow);
+        }
+        let today = used_today_minor.max(0).saturating_add(request.amount.minor);
+        if tier.exempt_role.is_some_and(|alone| maker.role >= alone) && today <= rule.exempt_daily_minor {
+            Decision::Allowed
+        } else {
+            // The checker must not rank below the maker.
+            Decision::NeedsChecker(tier.checker.max(maker.role))
+        }
+    }
+}
+
+/// Authorizes a checker, who must rank at least `needed` and, to be independent, not below the maker.
+pub fn check(needed: Role, maker: &Officer, checker: &Officer) -> Result<(), CheckerDenial> {
+    if maker.id == checker.id {
+        return Err(CheckerDenial::SelfApproval);
+    }
+    if maker.member != checker.member {
+        return Err(CheckerDenial::OtherMember);
+    }
+    if checker.role < needed.max(maker.role) {
+        return Err(CheckerDenial::RoleTooLow);
+    }
+    if checker.role < Role::HeadOffice && maker.branch != checker.branch {
+        return Err(CheckerDenial::OtherBranch);
+    }
+    Ok(())
+}
+
+fn key(rule: &Rule) -> (TransactionType, Channel, Currency) {
+    (rule.business, rule.channel, rule.currency)
+}
+
+fn validate_rule(rule: &Rule) -> Option<&'static str> {
+    if rule.tiers.is_empty() || rule.tiers.len() > TIERS_MAX {
+        return Some("a rule must have 1 to 12 tiers");
+    }
+    if rule.exempt_daily_minor < 0 {
+        return Some("the daily limit must not be negative");
+    }
+    for tier in &rule.tiers {
+        if tier.up_to_minor <= 0 {
+            return Some("tier limits must be positive");
+        }
+        if tier.checker < tier.maker {
+            return Some("the checker role must not rank below the maker role");
+        }
+        if tier.exempt_role.is_some_and(|alone| alone < tier.maker) {
+            return Some("the role exempt from approval must not rank below the maker role");
+        }
+    }
+    for pair in rule.tiers.windows(2) {
+        let [low, high] = pair else { continue };
+        if high.up_to_minor <= low.up_to_minor {
+            return Some("tier limits must be strictly increasing");
+        }
+        // A larger amount must never have weaker requirements.
+        let alone = |tier: &Tier| tier.exempt_role.map_or(usize::MAX, |role| role as usize);
+        if high.maker < low.maker || high.checker < low.checker || alone(high) < alone(low) {
+            return Some("role requirements must not decrease with the amount");
+        }
+    }
+    None
+}

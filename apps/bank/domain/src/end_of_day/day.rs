@@ -1,0 +1,250 @@
+//! State machine of a unit's business day.
+//!
+//! ```text
+//! open -> cut-off -> loans -> deposits -> receivables -> dormancy -> trial balance -> closed
+//! ```
+//! The next day opens at cut-off, and at most one day is closing at a time. Each transition is persisted by
+//! compare-and-set in the same transaction as its effects.
+
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+
+use crate::account_number::AccountNumber;
+use crate::general_ledger::TrialBalance;
+use crate::general_ledger::trial_balance::Imbalance;
+
+/// Maximum number of account ranges processed in parallel per step.
+pub const RANGES_MAX: usize = 256;
+
+/// End-of-day steps, in execution order.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Step {
+    /// Loan collection, accrual and classification. Runs first because it debits deposits.
+    Loans,
+    /// Deposit interest.
+    Deposits,
+    /// Scheduled fees and collections. Follows interest because a clawback can create a receivable.
+    Receivables,
+    /// Marks inactive accounts dormant and suspends customers with expired KYC documents. Runs last because
+    /// it prevents further debits.
+    Dormancy,
+}
+
+impl Step {
+    /// All steps in order. The trial balance check follows them.
+    pub const ALL: [Self; 4] = [Self::Loans, Self::Deposits, Self::Receivables, Self::Dormancy];
+}
+
+/// A sequentially processed account range and its cursor.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Range {
+    /// Exclusive lower bound; `None` is unbounded.
+    pub after: Option<AccountNumber>,
+    /// Inclusive upper bound; `None` is unbounded.
+    pub through: Option<AccountNumber>,
+    /// Last processed account.
+    pub cursor: Option<AccountNumber>,
+    /// Whether the range is complete.
+    pub done: bool,
+}
+
+/// Identifies the next slice: a batch of accounts in `(after, through]` processed in one transaction.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct SliceId {
+    /// The day being closed.
+    pub day: Date,
+    /// Current step.
+    pub step: Step,
+    /// Range index.
+    pub range: usize,
+    /// Exclusive lower bound.
+    pub after: Option<AccountNumber>,
+    /// Inclusive upper bound.
+    pub through: Option<AccountNumber>,
+}
+
+/// Progress made by a slice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum SliceExtent {
+    /// Processed through this account; more may follow.
+    Account(AccountNumber),
+    /// Reached the end of the range.
+    End,
+}
+
+/// Phase of the end-of-day run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Phase {
+    /// No day is being closed.
+    Open,
+    /// The step is ready to start.
+    Due(Step),
+    /// The step is running.
+    Running(Step),
+    /// All steps are complete; the trial balance check is pending.
+    TrialBalance,
+}
+
+/// The business day of a unit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct UnitDay {
+    /// The current booking date.
+    open: Date,
+    /// Progress of the previous day's close, until it completes.
+    closing: Option<Closing>,
+}
+
+/// An end-of-day run in progress.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Closing {
+    /// Current or next step; `None` once all are complete.
+    step: Option<Step>,
+    /// Ranges of the step; empty until it starts.
+    ranges: Vec<Range>,
+}
+
+/// An invalid business-day transition.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum DayError {
+    /// The day before is not closed.
+    #[error("{0} is still closing; retry the cut-off after it completes")]
+    StillClosing(Date),
+    /// The open day is in the future.
+    #[error("cannot cut off future business day {open}: today is {today}")]
+    Ahead {
+        /// The open day.
+        open: Date,
+        /// Current calendar date.
+        today: Date,
+    },
+    /// The date overflows.
+    #[error("there is no day after {0}")]
+    EndOfCalendar(Date),
+    /// The transition is not allowed in this phase.
+    #[error("transition is not allowed in phase {0:?}")]
+    WrongPhase(Phase),
+    /// Range boundaries are unordered or too many.
+    #[error("range boundaries must be strictly increasing and form at most {RANGES_MAX} ranges")]
+    InvalidRanges,
+    /// Another worker has applied the slice.
+    #[error("stale slice: it was already applied or belongs to another day")]
+    Stale,
+    /// The cursor did not advance or left its range.
+    #[error("the cursor is outside the slice's range")]
+    CursorOutOfRange,
+    /// The trial balance is unbalanced, so the day cannot close.
+    #[error("the trial balance has {} imbalances by branch and currency", .0.len())]
+    Unbalanced(Vec<Imbalance>),
+}
+
+impl UnitDay {
+    /// Opens a unit's first business day.
+    pub fn begin(open: Date) -> Self {
+        Self { open, closing: None }
+    }
+
+    /// The current booking date.
+    pub fn open(&self) -> Date {
+        self.open
+    }
+
+    /// The day being closed, on which end-of-day postings are booked.
+    pub fn closing(&self) -> Option<Date> {
+        self.closing.as_ref().and_then(|_| self.open.yesterday().ok())
+    }
+
+    /// The current phase.
+    pub fn phase(&self) -> Phase {
+        match &self.closing {
+            None => Phase::Open,
+            Some(Closing { step: None, .. }) => Phase::TrialBalance,
+            Some(Closing { step: Some(step), ranges }) if ranges.is_empty() => Phase::Due(*step),
+            Some(Closing { step: Some(step), .. }) => Phase::Running(*step),
+        }
+    }
+
+    /// Opens the next business day and returns the day that was cut off. `today` is the calendar date.
+    pub fn cut_off(&mut self, today: Date) -> Result<Date, DayError> {
+        if let Some(day) = self.closing() {
+            return Err(DayError::StillClosing(day));
+        }
+        if self.open > today {
+            return Err(DayError::Ahead { open: self.open, today });
+        }
+        let day = self.open;
+        self.open = day.tomorrow().map_err(|_| DayError::EndOfCalendar(day))?;
+        self.closing = Some(Closing { step: Step::ALL.first().copied(), ranges: Vec::new() });
+        Ok(day)
+    }
+
+    /// Starts the due step, split into parallel ranges at the given accounts.
+    pub fn start(&mut self, step: Step, boundaries: &[AccountNumber]) -> Result<(), DayError> {
+        let phase = self.phase();
+        let closing = self.closing.as_mut().ok_or(DayError::WrongPhase(phase))?;
+        if phase != Phase::Due(step) {
+            return Err(DayError::WrongPhase(phase));
+        }
+        if boundaries.len() >= RANGES_MAX || !boundaries.is_sorted_by(|a, b| a < b) {
+            return Err(DayError::InvalidRanges);
+        }
+        let afters = std::iter::once(None).chain(boundaries.iter().copied().map(Some));
+        let throughs = boundaries.iter().copied().map(Some).chain([None]);
+        let range = |(after, through)| Range { after, through, cursor: None, done: false };
+        closing.ranges = afters.zip(throughs).map(range).collect();
+        Ok(())
+    }
+
+    /// Ranges of the running step.
+    pub fn ranges(&self) -> &[Range] {
+        self.closing.as_ref().map_or(&[], |closing| &closing.ranges)
+    }
+
+    /// Returns the next slice of a range; `None` if it is complete or no step is running.
+    pub fn next_slice(&self, range: usize) -> Option<SliceId> {
+        let (day, closing) = (self.closing()?, self.closing.as_ref()?);
+        let (step, now) = (closing.step?, closing.ranges.get(range)?);
+        let after = now.cursor.or(now.after);
+        (!now.done).then_some(SliceId { day, step, range, after, through: now.through })
+    }
+
+    /// Advances the cursor. Persist it in the slice's transaction, and roll back on error.
+    pub fn advance(&mut self, slice: SliceId, extent: SliceExtent) -> Result<(), DayError> {
+        if self.next_slice(slice.range) != Some(slice) {
+            return Err(DayError::Stale);
+        }
+        let closing = self.closing.as_mut().ok_or(DayError::Stale)?;
+        let range = closing.ranges.get_mut(slice.range).ok_or(DayError::Stale)?;
+        match extent {
+            SliceExtent::End => range.done = true,
+            SliceExtent::Account(account) => {
+                let beyond = slice.through.is_some_and(|through| account > through);
+                if Some(account) <= slice.after || beyond {
+                    return Err(DayError::CursorOutOfRange);
+                }
+                range.cursor = Some(account);
+            }
+        }
+        if closing.ranges.iter().all(|range| range.done) {
+            closing.step = Step::ALL.into_iter().find(|step| Some(*step) > closing.step);
+            closing.ranges.clear();
+        }
+        Ok(())
+    }
+
+    /// Closes and returns the day. Fails if the trial balance is unbalanced.
+    pub fn close(&mut self, trial: &TrialBalance) -> Result<Date, DayError> {
+        let phase = self.phase();
+        let day =
+            self.closing().filter(|_| phase == Phase::TrialBalance).ok_or(DayError::WrongPhase(phase))?;
+        let imbalances = trial.imbalances();
+        if !imbalances.is_empty() {
+            return Err(DayError::Unbalanced(imbalances));
+        }
+        self.closing = None;
+        Ok(day)
+    }
+}

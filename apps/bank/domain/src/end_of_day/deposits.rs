@@ -1,0 +1,335 @@
+//! End-of-day processing of demand deposits: accrual, settlement and overdraft provisions.
+
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+
+use crate::account_number::AccountNumber;
+use crate::end_of_day::overdrafts::Overdraft;
+use crate::end_of_day::posting::{
+    AccountRef, AccrualKind, AccrualTotals, INTRADAY_PART, Leg, Line, Posting, PostingKey, PostingKind,
+    PostingRules,
+};
+use crate::end_of_day::{ACCOUNTS_PER_SLICE_MAX, ProcessingError, SliceError, for_account};
+use crate::general_ledger::Event;
+use crate::money::{Currency, Money};
+use crate::rules::calendar::tomorrow;
+use crate::rules::loan::classification::RiskTables;
+use crate::rules::replay::{Movement, replay};
+use crate::rules::terms::Quotes;
+use crate::rules::{Accrual, InterestTerms, Opening, PostedRates, Timeline};
+
+/// Persisted end-of-day state of a deposit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct DepositState {
+    /// Accrual since the last settlement; also records the processed days.
+    pub accrual: Accrual,
+    /// Cumulative settled amounts.
+    pub settled: Totals,
+    /// Cumulative posted interest: settled plus the rounded current accrual.
+    pub booked_minor: i64,
+    /// Overdraft state, if overdrawn.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overdraft: Option<Overdraft>,
+}
+
+/// Sums since the account was opened.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Totals {
+    /// Interest.
+    pub interest_minor: i64,
+    /// Withholding tax.
+    pub tax_minor: i64,
+}
+
+/// End-of-day input for a deposit.
+#[derive(Debug, Clone, PartialEq)]
+pub struct DepositRow<'t> {
+    /// The account. Closed accounts are excluded because [`close`] has settled them.
+    pub account_ref: AccountRef,
+    /// Currency.
+    pub currency: Currency,
+    /// Opening date and term.
+    pub opening: Opening,
+    /// Effective interest terms.
+    pub terms: &'t InterestTerms,
+    /// Sum of the entries with booking and value dates up to the day.
+    pub balance_minor: i64,
+    /// Payout account, if interest is not capitalized.
+    pub paid_to: Option<AccountRef>,
+    /// Previous day's state; `None` on the first day.
+    pub state: Option<DepositState>,
+    /// Required after a backdated entry or skipped days.
+    pub history: Option<History<'t>>,
+}
+
+/// Full account history, for recomputation.
+#[derive(Debug, Clone, PartialEq)]
+pub struct History<'t> {
+    /// All entries booked through the day, except settled interest and its tax.
+    pub movements: Vec<Movement>,
+    /// Interest terms by effective date.
+    pub terms: Timeline<&'t InterestTerms>,
+}
+
+/// Result of processing a slice of deposits.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct DepositSlice {
+    /// New states in input order, excluding already processed accounts.
+    pub states: Vec<(AccountNumber, DepositState)>,
+    /// Postings to book.
+    pub postings: Vec<Posting>,
+}
+
+/// Runs end of day for deposits. Skips accounts already processed for `day`.
+pub fn accrue(
+    day: Date,
+    rows: &[DepositRow<'_>],
+    (posted, risk): (&PostedRates, &RiskTables),
+    ledger: PostingRules<'_>,
+) -> Result<DepositSlice, SliceError> {
+    let mut due = rows.iter().filter(|row| row.until() <= day).peekable();
+    // The first unprocessed account is unique to this slice, so it keys the aggregated postings.
+    let Some(first) = due.peek().map(|row| row.account_ref.account) else {
+        return Ok(DepositSlice::default());
+    };
+    if rows.len() > ACCOUNTS_PER_SLICE_MAX {
+        return Err(for_account(first)(ProcessingError::SliceTooLarge));
+    }
+    let mut slice = DepositSlice::default();
+    let mut accruals = AccrualTotals::default();
+    let paid_on = tomorrow(day).map_err(ProcessingError::from).map_err(for_account(first))?;
+    for row in due {
+        let outcome = row.process_day(day, posted, risk).map_err(for_account(row.account_ref.account))?;
+        accruals.add(AccrualKind::DepositInterest, &row.account_ref, row.currency, outcome.booked_minor);
+        accruals.add(
+            AccrualKind::Allowance,
+            &row.account_ref,
+            row.currency,
+            row.provision_change(&outcome.state),
+        );
+        slice.postings.extend(
+            row.settlement_postings(day, paid_on, outcome.settled, ledger)
+                .map_err(for_account(row.account_ref.account))?,
+        );
+        slice.states.push((row.account_ref.account, outcome.state));
+    }
+    slice.postings.extend(accruals.postings(ledger, day, first).map_err(for_account(first))?);
+    Ok(slice)
+}
+
+/// Settles a deposit closed on the open day, which earns no interest, and releases its overdraft provision.
+///
+/// All earlier days must be processed: if the previous day is still closing, call [`accrue`] for this account
+/// first. `row` holds the current balance. Postings are booked and value-dated `on`.
+pub fn close(
+    on: Date,
+    row: &DepositRow<'_>,
+    posted: &PostedRates,
+    ledger: PostingRules<'_>,
+) -> Result<DepositSlice, SliceError> {
+    let account = row.account_ref.account;
+    let closed = row.settle_closure(on, posted).map_err(for_account(account))?;
+    let mut accruals = AccrualTotals::default();
+    accruals.add(AccrualKind::DepositInterest, &row.account_ref, row.currency, closed.booked_minor);
+    accruals.add(AccrualKind::Allowance, &row.account_ref, row.currency, row.provision_change(&closed.state));
+    let mut postings = accruals.postings(ledger, on, account).map_err(for_account(account))?;
+    postings.extend(row.settlement_postings(on, on, closed.settled, ledger).map_err(for_account(account))?);
+    for posting in &mut postings {
+        posting.key.part += INTRADAY_PART;
+    }
+    Ok(DepositSlice { states: vec![(account, closed.state)], postings })
+}
+
+/// Result of processing one deposit for one day.
+struct DayOutcome {
+    state: DepositState,
+    /// Amounts to settle.
+    settled: Totals,
+    /// Interest accrual to post.
+    booked_minor: i64,
+}
+
+impl DepositRow<'_> {
+    /// First unprocessed day.
+    fn until(&self) -> Date {
+        self.state.as_ref().map_or(self.opening.on, |state| state.accrual.until())
+    }
+
+    fn settled_before(&self) -> Totals {
+        self.state.as_ref().map_or(Totals::default(), |state| state.settled)
+    }
+
+    /// Returns the accrual at the start of `day`. Fails if earlier days are unprocessed.
+    fn accrual_at(&self, day: Date) -> Result<Accrual, ProcessingError> {
+        let until = self.until();
+        if until != day {
+            return Err(ProcessingError::UnprocessedDays { until });
+        }
+        let start = || Accrual::start(self.opening.on, self.currency);
+        Ok(self.state.as_ref().map_or_else(start, |state| state.accrual.clone()))
+    }
+
+    fn overdraft(&self) -> Option<&Overdraft> {
+        self.state.as_ref()?.overdraft.as_ref()
+    }
+
+    /// Returns the change in the loss allowance.
+    fn provision_change(&self, state: &DepositState) -> i64 {
+        let minor =
+            |overdraft: Option<&Overdraft>| overdraft.map_or(0, |overdraft| overdraft.allowance_minor);
+        minor(state.overdraft.as_ref()) - minor(self.overdraft())
+    }
+
+    fn process_day(
+        &self,
+        day: Date,
+        posted: &PostedRates,
+        risk: &RiskTables,
+    ) -> Result<DayOutcome, ProcessingError> {
+        let mut outcome = self.accrue_day(day, posted)?;
+        outcome.state.overdraft = Overdraft::assess(day, self.balance_minor, self.overdraft(), risk)?;
+        Ok(outcome)
+    }
+
+    fn accrue_day(&self, day: Date, posted: &PostedRates) -> Result<DayOutcome, ProcessingError> {
+        let quotes = self.terms.quotes(posted, self.opening, day, day)?;
+        if let Some(history) = &self.history {
+            let (accrual, settled) = self.recompute(tomorrow(day)?, history, posted)?;
+            return self.outcome(day, accrual, settled, &quotes);
+        }
+        let mut accrual = self.accrual_at(day)?;
+        accrual.advance(tomorrow(day)?, Money::new(self.balance_minor, self.currency), &quotes)?;
+        let mut settled = self.settled_before();
+        if self.terms.settlement.next(day)? == Some(day) {
+            let now = accrual.settle(day, &quotes)?;
+            settled = settled.plus(now.interest.minor, now.tax.minor)?;
+        }
+        self.outcome(day, accrual, settled, &quotes)
+    }
+
+    fn settle_closure(&self, on: Date, posted: &PostedRates) -> Result<DayOutcome, ProcessingError> {
+        let quotes = self.terms.quotes(posted, self.opening, on, on)?;
+        let (mut accrual, settled) = match &self.history {
+            // Movements value-dated on or after the closure earn no interest.
+            Some(history) => {
+                let last = history.movements.iter().filter(|movement| movement.value_date >= on);
+                let last: i64 = last.map(|movement| movement.minor).fold(0, i64::saturating_add);
+                let balance_minor =
+                    self.balance_minor.checked_sub(last).ok_or(ProcessingError::OutOfRange)?;
+                Self { balance_minor, ..self.clone() }.recompute(on, history, posted)?
+            }
+            None => (self.accrual_at(on)?, self.settled_before()),
+        };
+        let last = accrual.close(on, &quotes)?;
+        self.outcome(on, accrual, settled.plus(last.interest.minor, last.tax.minor)?, &quotes)
+    }
+
+    /// Derives the amounts to settle and post from the change in the cumulative totals.
+    fn outcome(
+        &self,
+        day: Date,
+        accrual: Accrual,
+        settled: Totals,
+        quotes: &Quotes<'_>,
+    ) -> Result<DayOutcome, ProcessingError> {
+        let before = self.settled_before();
+        let booked_before = self.state.as_ref().map_or(0, |state| state.booked_minor);
+        let accrued = accrual.value(day, quotes)?.rounded()?;
+        let booked_minor = settled.interest_minor.checked_add(accrued).ok_or(ProcessingError::OutOfRange)?;
+        Ok(DayOutcome {
+            state: DepositState { accrual, settled, booked_minor, overdraft: None },
+            settled: settled.less(before)?,
+            booked_minor: booked_minor.checked_sub(booked_before).ok_or(ProcessingError::OutOfRange)?,
+        })
+    }
+
+    /// Recomputes interest from account opening to `until` (exclusive).
+    fn recompute(
+        &self,
+        until: Date,
+        history: &History<'_>,
+        posted: &PostedRates,
+    ) -> Result<(Accrual, Totals), ProcessingError> {
+        let before = self.settled_before();
+        let replayed =
+            replay(&history.movements, self.opening, self.currency, until, &history.terms, posted)?;
+        let mut settled = Totals::default();
+        for one in &replayed.settled {
+            settled = settled.plus(one.interest.minor, one.tax.minor)?;
+        }
+        // The replayed balance includes all capitalized interest; the account only has what was settled so
+        // far.
+        let adjustment = if self.terms.compounds { settled.less(before)?.net()? } else { 0 };
+        let expected = self.balance_minor.checked_add(adjustment).ok_or(ProcessingError::OutOfRange)?;
+        if replayed.balance.minor != expected {
+            let movements_minor = replayed.balance.minor.saturating_sub(adjustment);
+            return Err(ProcessingError::BalanceMismatch {
+                movements_minor,
+                balance_minor: self.balance_minor,
+            });
+        }
+        Ok((replayed.accrual, settled))
+    }
+
+    /// Builds the interest and tax postings, booked and value-dated `paid_on`.
+    fn settlement_postings(
+        &self,
+        day: Date,
+        paid_on: Date,
+        settled: Totals,
+        ledger: PostingRules<'_>,
+    ) -> Result<Vec<Posting>, ProcessingError> {
+        if settled == Totals::default() {
+            return Ok(Vec::new());
+        }
+        let to = match &self.paid_to {
+            _ if self.terms.compounds => &self.account_ref,
+            Some(payee) => payee,
+            None => return Err(ProcessingError::NoPayee),
+        };
+        let money = |minor| Money::new(minor, self.currency);
+        let mut postings = Vec::new();
+        let mut post = |kind, lines: Vec<Line>| {
+            if !lines.is_empty() {
+                let key = PostingKey { day, kind, account: self.account_ref.account, part: 0 };
+                postings.push(Posting { key, booked_on: paid_on, value_on: paid_on, text: None, lines });
+            }
+        };
+        let (interest, tax) = (money(settled.interest_minor), money(settled.tax_minor));
+        let paid =
+            ledger.lines(Event::DepositInterestSettled, Leg::of(&self.account_ref), Leg::of(to), interest)?;
+        post(PostingKind::Interest, paid);
+        let mut withheld = ledger.lines(Event::InterestTaxWithheld, Leg::of(to), Leg::of(to), tax)?;
+        // Debit the payout account but attribute the tax to this account.
+        if let Some(line) = withheld.get_mut(1) {
+            line.account = Some(self.account_ref.account);
+        }
+        post(PostingKind::InterestTax, withheld);
+        Ok(postings)
+    }
+}
+
+impl Totals {
+    fn plus(self, interest_minor: i64, tax_minor: i64) -> Result<Self, ProcessingError> {
+        Ok(Self {
+            interest_minor: self
+                .interest_minor
+                .checked_add(interest_minor)
+                .ok_or(ProcessingError::OutOfRange)?,
+            tax_minor: self.tax_minor.checked_add(tax_minor).ok_or(ProcessingError::OutOfRange)?,
+        })
+    }
+
+    fn less(self, other: Self) -> Result<Self, ProcessingError> {
+        self.plus(
+            other.interest_minor.checked_neg().ok_or(ProcessingError::OutOfRange)?,
+            other.tax_minor.checked_neg().ok_or(ProcessingError::OutOfRange)?,
+        )
+    }
+
+    fn net(self) -> Result<i64, ProcessingError> {
+        self.interest_minor.checked_sub(self.tax_minor).ok_or(ProcessingError::OutOfRange)
+    }
+}

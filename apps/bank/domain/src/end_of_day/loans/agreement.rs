@@ -1,0 +1,76 @@
+//! The terms agreed for one loan or credit line.
+
+use std::borrow::Cow;
+
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+
+use crate::end_of_day::ProcessingError;
+use crate::rules::calendar::BusinessDayConvention;
+use crate::rules::loan::allocation::AllocationOrder;
+use crate::rules::loan::floating::FloatingRate;
+use crate::rules::loan::overdue::PenaltyTerms;
+use crate::rules::loan::schedule::LoanTerms;
+use crate::rules::product::fee::FeeAmount;
+use crate::rules::{InterestTerms, PostedRates, Rate, RateRule, RuleError, Timeline};
+
+/// Contract terms of a loan.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LoanAgreement {
+    /// Amortization terms, with the initial rate.
+    pub terms: LoanTerms,
+    /// Floating-rate terms, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub floating: Option<FloatingRate>,
+    /// Business day convention for due dates; `None` means unadjusted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub business_days: Option<BusinessDayConvention>,
+    /// Penalty interest terms.
+    pub penalty: PenaltyTerms,
+    /// Payment allocation order.
+    pub order: AllocationOrder,
+    /// Revolving credit terms, which replace the schedule and rate in `terms`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credit: Option<CreditTerms>,
+}
+
+/// Contract terms of revolving credit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct CreditTerms {
+    /// Interest on the drawn balance, billed on settlement days.
+    pub interest: InterestTerms,
+    /// Minimum payment, computed on the unbilled balance.
+    pub minimum_payment: FeeAmount,
+}
+
+impl LoanAgreement {
+    /// Returns a term loan's rate history as of the end of `as_of`.
+    pub(crate) fn rates(&self, as_of: Date, posted: &PostedRates) -> Result<Timeline<Rate>, RuleError> {
+        match &self.floating {
+            Some(floating) => floating.rates(self.terms.rate, as_of, posted),
+            None => Ok(Timeline::always(self.terms.rate)),
+        }
+    }
+
+    /// The yearly rate at the end of a day.
+    pub fn rate(&self, day: Date, posted: &PostedRates) -> Result<Rate, ProcessingError> {
+        if let Some(CreditTerms { interest, .. }) = &self.credit {
+            let RateRule::Single(source) = &interest.rate else {
+                return Err(ProcessingError::ProductMismatch);
+            };
+            return Ok(source.on(day, posted)?);
+        }
+        Ok(self.rates(day, posted)?.at(day).copied().unwrap_or(self.terms.rate))
+    }
+
+    /// Returns the agreement with the rate effective on `day`, the basis of the penalty rate.
+    pub(super) fn on(&self, day: Date, posted: &PostedRates) -> Result<Cow<'_, Self>, ProcessingError> {
+        let rate = self.rate(day, posted)?;
+        if rate == self.terms.rate {
+            return Ok(Cow::Borrowed(self));
+        }
+        Ok(Cow::Owned(Self { terms: LoanTerms { rate, ..self.terms }, ..self.clone() }))
+    }
+}

@@ -1,0 +1,484 @@
+//! Persisted loan state and its transitions: payments, billing, accrual and classification.
+
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+
+use super::agreement::LoanAgreement;
+use crate::end_of_day::ProcessingError;
+use crate::money::{Currency, Money};
+use crate::rules::calendar::{BusinessDays, tomorrow};
+use crate::rules::loan::allocation::{Allocation, AmountDue, DebtComponent};
+use crate::rules::loan::classification::{RiskClass, RiskTables};
+use crate::rules::loan::floating::reprice;
+use crate::rules::loan::overdue::{Arrears, days_overdue};
+use crate::rules::loan::prepayment::PrepaymentTerms;
+use crate::rules::loan::schedule::Instalment;
+use crate::rules::{Accrual, Interest, Opening, PostedRates, RuleError};
+
+/// An instalment and its payment status.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct InstalmentState {
+    /// The scheduled instalment, identified by its unadjusted due date.
+    pub instalment: Instalment,
+    /// Due date after business-day adjustment.
+    pub payable: Date,
+    /// Principal paid.
+    pub principal_paid_minor: i64,
+    /// Interest paid.
+    pub interest_paid_minor: i64,
+    /// Penalty interest deferred during the grace period; charged if that expires unpaid.
+    pub in_grace: Interest,
+}
+
+/// Cumulative general ledger amounts of a loan, excluding principal.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct PostedTotals {
+    /// Interest income.
+    pub interest_minor: i64,
+    /// Penalty interest income.
+    pub penalty_minor: i64,
+    /// Loss allowance.
+    pub provision_minor: i64,
+}
+
+/// Persisted state of a loan.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct LoanState {
+    /// First unprocessed day.
+    pub until: Date,
+    /// Instalments, oldest first.
+    pub dues: Vec<InstalmentState>,
+    /// Unrounded chargeable penalty interest.
+    pub penalty: Interest,
+    /// Penalty interest paid.
+    pub penalty_paid_minor: i64,
+    /// Amounts posted to the general ledger.
+    pub booked: PostedTotals,
+    /// The class by days overdue.
+    pub class: RiskClass,
+    /// Revolving balance. Monthly bills are stored in `dues`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub credit: Option<RevolvingBalance>,
+}
+
+/// Drawn balance of revolving credit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct RevolvingBalance {
+    /// Outstanding principal, billed or not.
+    pub minor: i64,
+    /// Interest accrued since the last bill.
+    pub accrual: Accrual,
+}
+
+/// Amounts charged for a prepayment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct PrepaymentAmounts {
+    /// Principal.
+    pub principal_minor: i64,
+    /// Interest on the prepaid principal since the last due date.
+    pub interest_minor: i64,
+    /// Prepayment fee.
+    pub fee_minor: i64,
+}
+
+impl InstalmentState {
+    fn of(instalment: Instalment) -> Self {
+        Self {
+            instalment,
+            payable: instalment.due,
+            principal_paid_minor: 0,
+            interest_paid_minor: 0,
+            in_grace: Interest::ZERO,
+        }
+    }
+
+    fn principal_open(&self) -> i64 {
+        self.instalment.principal_minor - self.principal_paid_minor
+    }
+
+    fn interest_open(&self) -> i64 {
+        self.instalment.interest_minor - self.interest_paid_minor
+    }
+
+    fn is_open(&self) -> bool {
+        self.principal_open() > 0 || self.interest_open() > 0
+    }
+
+    /// True if the instalment is payable or its period has ended by `day`.
+    fn is_past(&self, day: Date) -> bool {
+        self.instalment.due <= day || self.payable <= day
+    }
+
+    fn arrears(&self) -> Arrears {
+        Arrears {
+            due: self.payable,
+            principal_minor: self.principal_open(),
+            interest_minor: self.interest_open(),
+        }
+    }
+
+    /// Returns straight-line accrued interest at the end of `day`, rounded half up.
+    fn earned(&self, day: Date) -> Result<i64, RuleError> {
+        let Instalment { from, due, interest_minor, .. } = self.instalment;
+        let days = |to: Date| i128::from((to - from).get_days());
+        let (elapsed, all) = (days(tomorrow(day)?), days(due));
+        if elapsed >= all {
+            return Ok(interest_minor);
+        }
+        let twice = i128::from(interest_minor) * elapsed.max(0) * 2 + all;
+        i64::try_from(twice.div_euclid(all * 2)).map_err(|_| RuleError::OutOfRange)
+    }
+}
+
+impl LoanState {
+    /// Creates the state of a term loan disbursed on `on`.
+    pub fn term_loan(on: Date, schedule: &[Instalment]) -> Self {
+        Self {
+            until: on,
+            dues: schedule.iter().copied().map(InstalmentState::of).collect(),
+            penalty: Interest::ZERO,
+            penalty_paid_minor: 0,
+            booked: PostedTotals::default(),
+            class: RiskClass::Normal,
+            credit: None,
+        }
+    }
+
+    /// Creates the state of a credit line opened on `on`.
+    pub fn credit_line(on: Date, currency: Currency) -> Self {
+        let drawn = RevolvingBalance { minor: 0, accrual: Accrual::start(on, currency) };
+        Self { credit: Some(drawn), ..Self::term_loan(on, &[]) }
+    }
+
+    /// Returns the outstanding principal.
+    pub fn outstanding_minor(&self) -> Result<i64, RuleError> {
+        match &self.credit {
+            Some(drawn) => Ok(drawn.minor),
+            None => self.instalments_open(),
+        }
+    }
+
+    /// True if any debt remains, including unbilled interest.
+    pub fn has_debt(&self) -> Result<bool, RuleError> {
+        let unbilled = self.credit.as_ref().map_or(Ok(0), |drawn| drawn.accrual.parts().exact.rounded())?;
+        Ok(unbilled > 0
+            || self.outstanding_minor()? > 0
+            || !self.amounts_due_by(self.until, Date::MAX)?.is_empty())
+    }
+
+    fn instalments_open(&self) -> Result<i64, RuleError> {
+        let mut opens = self.dues.iter().map(InstalmentState::principal_open);
+        opens.try_fold(0_i64, i64::checked_add).ok_or(RuleError::OutOfRange)
+    }
+
+    /// Returns the days past due of the oldest unpaid instalment.
+    pub fn days_overdue(&self, day: Date) -> u32 {
+        let open = self.dues.iter().filter(|due| due.is_open());
+        open.map(|due| days_overdue(due.payable, day)).max().unwrap_or(0)
+    }
+
+    /// Charges deferred penalty interest after grace periods expire. Fails if earlier days are unprocessed.
+    pub(super) fn begin_day(&mut self, agreement: &LoanAgreement, day: Date) -> Result<(), ProcessingError> {
+        if self.until != day {
+            return Err(ProcessingError::UnprocessedDays { until: self.until });
+        }
+        for due in &mut self.dues {
+            if due.is_open() && agreement.penalty.applies(due.payable, day) {
+                self.penalty = self.penalty.plus(due.in_grace)?;
+                due.in_grace = Interest::ZERO;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reschedules future instalments if the floating rate changes on `day`.
+    pub(super) fn reprice(
+        &mut self,
+        agreement: &LoanAgreement,
+        day: Date,
+        posted: &PostedRates,
+    ) -> Result<(), ProcessingError> {
+        if agreement.floating.is_none() {
+            return Ok(());
+        }
+        let rates = agreement.rates(day, posted)?;
+        let before = rates.at(day.yesterday().map_err(|_| ProcessingError::OutOfRange)?);
+        if before.is_none() || before == rates.at(day) {
+            return Ok(());
+        }
+        let (first, unpaid) = self.not_due(day);
+        let rows = reprice(&agreement.terms, &rates, &unpaid, day)?;
+        self.dues.truncate(first);
+        self.dues.extend(rows.into_iter().map(InstalmentState::of));
+        Ok(())
+    }
+
+    /// Adjusts future due dates under the agreed convention, never into a processed day.
+    pub fn adjust_due_dates(
+        &mut self,
+        agreement: &LoanAgreement,
+        holidays: &BusinessDays,
+    ) -> Result<(), RuleError> {
+        let Some(convention) = agreement.business_days else { return Ok(()) };
+        for due in self.dues.iter_mut().filter(|due| due.payable >= self.until && due.is_open()) {
+            due.payable = holidays.adjust(due.instalment.due, convention)?.max(self.until);
+        }
+        Ok(())
+    }
+
+    /// Returns the index of the first future instalment, and all future instalments.
+    fn not_due(&self, day: Date) -> (usize, Vec<Instalment>) {
+        let first = self.dues.partition_point(|due| due.is_past(day));
+        (first, self.dues.iter().skip(first).map(|due| due.instalment).collect())
+    }
+
+    /// Allocates a payment to the amounts due on `day`. Earlier days must be processed.
+    pub fn pay(
+        &mut self,
+        agreement: &LoanAgreement,
+        day: Date,
+        minor: i64,
+    ) -> Result<Allocation, ProcessingError> {
+        self.begin_day(agreement, day)?;
+        let allocation = agreement.order.allocate(minor, &self.amounts_due(day)?)?;
+        self.apply_payments(&allocation.paid)?;
+        Ok(allocation)
+    }
+
+    /// Repays revolving credit on the open day: billed amounts first, then unbilled principal.
+    pub fn repay(
+        &mut self,
+        agreement: &LoanAgreement,
+        day: Date,
+        minor: i64,
+    ) -> Result<Allocation, ProcessingError> {
+        self.begin_day(agreement, day)?;
+        let mut allocation = agreement.order.allocate(minor, &self.amounts_due_by(day, Date::MAX)?)?;
+        self.apply_payments(&allocation.paid)?;
+        if let Some(drawn) = &mut self.credit {
+            let more = allocation.unallocated_minor.min(drawn.minor);
+            if more > 0 {
+                drawn.minor -= more;
+                allocation.unallocated_minor -= more;
+                allocation.paid.push(AmountDue { due: day, kind: DebtComponent::Principal, minor: more });
+            }
+        }
+        Ok(allocation)
+    }
+
+    /// Draws revolving credit on the open day. Fails while any amount is due.
+    pub fn draw(&mut self, day: Date, minor: i64) -> Result<(), ProcessingError> {
+        if self.until != day {
+            return Err(ProcessingError::UnprocessedDays { until: self.until });
+        }
+        let owed = self.amounts_due(day)?;
+        let owed_minor = owed.iter().map(|owed| owed.minor).fold(0, i64::saturating_add);
+        if owed_minor > 0 {
+            return Err(ProcessingError::PaymentDue { owed_minor });
+        }
+        let drawn = self.credit.as_mut().ok_or(ProcessingError::ProductMismatch)?;
+        drawn.minor = drawn.minor.checked_add(minor).ok_or(ProcessingError::OutOfRange)?;
+        Ok(())
+    }
+
+    /// Accrues one day on the non-overdue revolving balance. On a settlement day, bills the interest and the
+    /// minimum payment, due on the next settlement day.
+    pub(super) fn bill(
+        &mut self,
+        agreement: &LoanAgreement,
+        day: Date,
+        posted: &PostedRates,
+    ) -> Result<(), ProcessingError> {
+        let Some(terms) = &agreement.credit else { return Ok(()) };
+        let overdue =
+            self.dues.iter().filter(|due| due.instalment.due <= day).map(InstalmentState::principal_open);
+        let overdue = overdue.fold(0, i64::saturating_add);
+        let billed = self.instalments_open()?;
+        let drawn = self.credit.as_mut().ok_or(ProcessingError::ProductMismatch)?;
+        let quotes = terms.interest.quotes(posted, Opening { on: day, months: None }, day, day)?;
+        let currency = drawn.accrual.currency();
+        let next = tomorrow(day)?;
+        drawn.accrual.advance(next, Money::new(drawn.minor - overdue, currency), &quotes)?;
+        let settlement = terms.interest.settlement;
+        if settlement.next(day)? != Some(day) {
+            return Ok(());
+        }
+        let due = settlement.next(next)?.ok_or(ProcessingError::OutOfRange)?;
+        let settled = drawn.accrual.settle(day, &quotes)?;
+        let opening_minor = drawn.minor - billed;
+        let principal_minor = terms.minimum_payment.compute(opening_minor)?.min(opening_minor).max(0);
+        // Billed interest is floored at zero.
+        let interest_minor = settled.interest.minor.max(0);
+        if principal_minor + interest_minor > 0 {
+            let number = self.dues.last().map_or(0, |due| due.instalment.number) + 1;
+            let days = (due - next).get_days();
+            let from = next;
+            self.dues.push(InstalmentState::of(Instalment {
+                number,
+                from,
+                due,
+                days,
+                opening_minor,
+                principal_minor,
+                interest_minor,
+            }));
+        }
+        Ok(())
+    }
+
+    /// Prepays `minor` (`None` for all) on the open day, records it as a paid instalment and reschedules the
+    /// rest. Fails if amounts are due or earlier days are unprocessed.
+    pub fn prepay(
+        &mut self,
+        agreement: &LoanAgreement,
+        (early, drawn): (&PrepaymentTerms, Date),
+        on: Date,
+        minor: Option<i64>,
+        posted: &PostedRates,
+    ) -> Result<PrepaymentAmounts, ProcessingError> {
+        self.begin_day(agreement, on)?;
+        let owed_minor = self.amounts_due(on)?.iter().map(|owed| owed.minor).fold(0, i64::saturating_add);
+        if owed_minor > 0 {
+            return Err(ProcessingError::PaymentDue { owed_minor });
+        }
+        let moved = self.dues.iter().map(|due| (due.instalment.due, due.payable));
+        if let Some((due, payable)) = moved.clone().find(|(due, payable)| (*due <= on) != (*payable <= on)) {
+            return Err(ProcessingError::DueDateAdjusted { until: due.max(payable) });
+        }
+        let (first, unpaid) = self.not_due(on);
+        let all = unpaid.first().map_or(0, |current| current.opening_minor);
+        let principal_minor = minor.unwrap_or(all);
+        // The open day's rate is not final yet.
+        let rates = agreement.rates(on.yesterday().map_err(|_| ProcessingError::OutOfRange)?, posted)?;
+        let result = early.repay(&agreement.terms, &rates, drawn, &unpaid, on, principal_minor)?;
+        self.dues.truncate(first);
+        if let Some(current) = unpaid.first() {
+            let repaid = Instalment {
+                due: on,
+                days: (on - current.from).get_days(),
+                principal_minor,
+                interest_minor: result.interest_minor,
+                ..*current
+            };
+            self.dues.push(InstalmentState {
+                principal_paid_minor: principal_minor,
+                interest_paid_minor: result.interest_minor,
+                ..InstalmentState::of(repaid)
+            });
+        }
+        let later = result.remaining.iter().map(|row| Instalment { number: row.number + 1, ..*row });
+        self.dues.extend(later.map(InstalmentState::of));
+        Ok(PrepaymentAmounts {
+            principal_minor,
+            interest_minor: result.interest_minor,
+            fee_minor: result.fee_minor,
+        })
+    }
+
+    /// Returns the amounts due on `day`. Penalty interest is one item, dated like the oldest arrears.
+    pub fn amounts_due(&self, day: Date) -> Result<Vec<AmountDue>, RuleError> {
+        self.amounts_due_by(day, day)
+    }
+
+    /// Returns the unpaid amounts payable through `until`, classified as of `day`.
+    fn amounts_due_by(&self, day: Date, until: Date) -> Result<Vec<AmountDue>, RuleError> {
+        let mut owed = Vec::new();
+        let fallen_due = self.dues.iter().filter(|due| due.payable <= until && due.is_open());
+        for open in fallen_due {
+            let due = open.instalment.due;
+            let (interest, principal) = if open.payable < day {
+                (DebtComponent::OverdueInterest, DebtComponent::OverduePrincipal)
+            } else {
+                (DebtComponent::Interest, DebtComponent::Principal)
+            };
+            owed.push(AmountDue { due, kind: interest, minor: open.interest_open() });
+            owed.push(AmountDue { due, kind: principal, minor: open.principal_open() });
+        }
+        let penalty = self.penalty.rounded()?.checked_sub(self.penalty_paid_minor);
+        let minor = penalty.ok_or(RuleError::OutOfRange)?;
+        let due = owed.first().map_or(day, |owed| owed.due);
+        owed.push(AmountDue { due, kind: DebtComponent::Penalty, minor });
+        owed.retain(|owed| owed.minor > 0);
+        Ok(owed)
+    }
+
+    /// Records allocated payments.
+    fn apply_payments(&mut self, paid: &[AmountDue]) -> Result<(), ProcessingError> {
+        for paid in paid {
+            let due = self.dues.iter_mut().find(|due| due.instalment.due == paid.due);
+            let sum = match (paid.kind, due) {
+                (DebtComponent::Penalty | DebtComponent::Fee, _) => &mut self.penalty_paid_minor,
+                (DebtComponent::OverdueInterest | DebtComponent::Interest, Some(due)) => {
+                    &mut due.interest_paid_minor
+                }
+                (DebtComponent::OverduePrincipal | DebtComponent::Principal, Some(due)) => {
+                    &mut due.principal_paid_minor
+                }
+                (_, None) => return Err(ProcessingError::OutOfRange),
+            };
+            *sum = sum.checked_add(paid.minor).ok_or(ProcessingError::OutOfRange)?;
+            if let (DebtComponent::OverduePrincipal | DebtComponent::Principal, Some(drawn)) =
+                (paid.kind, &mut self.credit)
+            {
+                drawn.minor -= paid.minor;
+            }
+        }
+        Ok(())
+    }
+
+    /// Accrues one day of penalty interest and marks `day` as processed.
+    pub(super) fn end_day(&mut self, agreement: &LoanAgreement, day: Date) -> Result<(), RuleError> {
+        let to = tomorrow(day)?;
+        for due in self.dues.iter_mut().filter(|due| due.payable <= day) {
+            if !due.is_open() {
+                due.in_grace = Interest::ZERO;
+                continue;
+            }
+            let cost = agreement.penalty.penalty(&due.arrears(), agreement.terms.rate, day, to)?;
+            let cost = cost.on_principal.plus(cost.on_interest)?;
+            let chargeable = agreement.penalty.applies(due.payable, day);
+            let sum = if chargeable { &mut self.penalty } else { &mut due.in_grace };
+            *sum = sum.plus(cost)?;
+        }
+        self.until = to;
+        Ok(())
+    }
+
+    /// Returns cumulative accrued interest at the end of `day`.
+    fn earned(&self, agreement: &LoanAgreement, day: Date, posted: &PostedRates) -> Result<i64, RuleError> {
+        let sum = |sum: i64, minor: i64| sum.checked_add(minor).ok_or(RuleError::OutOfRange);
+        let (Some(terms), Some(drawn)) = (&agreement.credit, &self.credit) else {
+            return self.dues.iter().try_fold(0, |all, due| sum(all, due.earned(day)?));
+        };
+        // Billed interest is fully accrued.
+        let billed = self.dues.iter().try_fold(0, |all, due| sum(all, due.instalment.interest_minor))?;
+        let quotes = terms.interest.quotes(posted, Opening { on: day, months: None }, day, day)?;
+        sum(billed, drawn.accrual.value(day, &quotes)?.rounded()?.max(0))
+    }
+
+    /// Classifies the loan and updates its cumulative income and provision.
+    pub(super) fn assess(
+        &mut self,
+        agreement: &LoanAgreement,
+        day: Date,
+        risk: &RiskTables,
+        posted: &PostedRates,
+    ) -> Result<(), RuleError> {
+        let overdue = self.days_overdue(day);
+        self.class = risk.classes.class(overdue);
+        let mut paid = self.dues.iter().map(|due| due.interest_paid_minor);
+        let interest_paid = paid.try_fold(0_i64, i64::checked_add).ok_or(RuleError::OutOfRange)?;
+        let (mut interest, mut penalty) = (interest_paid, self.penalty_paid_minor);
+        if overdue <= risk.suspended_after_days {
+            interest = interest.max(self.earned(agreement, day, posted)?);
+            penalty = penalty.max(self.penalty.rounded()?);
+        }
+        let provision_minor = risk.provisions.provision(self.class, self.outstanding_minor()?)?;
+        self.booked = PostedTotals { interest_minor: interest, penalty_minor: penalty, provision_minor };
+        Ok(())
+    }
+}

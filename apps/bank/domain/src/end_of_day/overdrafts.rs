@@ -1,0 +1,40 @@
+//! Risk classification and provisioning of overdrafts.
+//!
+//! An overdraft is classified like a loan that fell due on the first overdrawn day.
+
+use crate::rules::RuleError;
+use crate::rules::loan::classification::{RiskClass, RiskTables};
+use crate::rules::loan::overdue::days_overdue;
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+
+/// Persisted state of an overdrawn account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Overdraft {
+    /// First of the consecutive overdrawn days.
+    pub since: Date,
+    /// Risk class.
+    pub class: RiskClass,
+    /// Loss allowance.
+    pub allowance_minor: i64,
+}
+
+impl Overdraft {
+    /// Returns the state at the end of `day`; `None` if the balance is not negative.
+    pub(crate) fn assess(
+        day: Date,
+        balance_minor: i64,
+        before: Option<&Self>,
+        risk: &RiskTables,
+    ) -> Result<Option<Self>, RuleError> {
+        if balance_minor >= 0 {
+            return Ok(None);
+        }
+        let since = before.map_or(day, |before| before.since);
+        let class = risk.classes.overdraft(days_overdue(since, day));
+        let owed_minor = balance_minor.checked_neg().ok_or(RuleError::OutOfRange)?;
+        let allowance_minor = risk.provisions.provision(class, owed_minor)?;
+        Ok(Some(Self { since, class, allowance_minor }))
+    }
+}

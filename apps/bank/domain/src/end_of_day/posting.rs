@@ -1,0 +1,262 @@
+//! End-of-day postings, their idempotency keys, and accrual aggregation.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use jiff::civil::Date;
+
+use crate::account_number::AccountNumber;
+use crate::end_of_day::ProcessingError;
+use crate::general_ledger::{BookingEntity, Chart, Entry, Event, Mapping, ProductClass, Purpose, Side};
+use crate::money::{Currency, Money};
+
+/// Type of an end-of-day posting.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum PostingKind {
+    /// Deposit interest accrual, aggregated per slice, entity, product and currency.
+    DepositAccrual,
+    /// Interest payment to one account.
+    Interest,
+    /// Withholding tax.
+    InterestTax,
+    /// Payout of time deposit principal to its funding account.
+    TimeDepositPaid,
+    /// Loan repayment from the borrower's deposit.
+    Repayment,
+    /// Aggregated loan interest accrual.
+    LoanAccrual,
+    /// Aggregated penalty interest accrual.
+    PenaltyAccrual,
+    /// Aggregated change in the loss allowance.
+    Provision,
+    /// Loan write-off.
+    WriteOff,
+    /// Transaction fee.
+    Fee,
+    /// Account opening fee, posted as a receivable.
+    OpeningFee,
+    /// Monthly maintenance fee, posted as a receivable.
+    MonthFee,
+    /// Collection of a receivable.
+    Collection,
+}
+
+impl PostingKind {
+    /// Name used in idempotency keys.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::DepositAccrual => "deposit-accrual",
+            Self::Interest => "interest",
+            Self::InterestTax => "interest-tax",
+            Self::TimeDepositPaid => "time-deposit-paid",
+            Self::Repayment => "repayment",
+            Self::LoanAccrual => "loan-accrual",
+            Self::PenaltyAccrual => "penalty-accrual",
+            Self::Provision => "provision",
+            Self::WriteOff => "write-off",
+            Self::Fee => "fee",
+            Self::OpeningFee => "opening-fee",
+            Self::MonthFee => "month-fee",
+            Self::Collection => "collection",
+        }
+    }
+}
+
+/// Idempotency key of a posting. Prevents duplicates independently of the cursor.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct PostingKey {
+    /// The day being closed.
+    pub day: Date,
+    /// Posting type.
+    pub kind: PostingKind,
+    /// The account, or the first one of the slice.
+    pub account: AccountNumber,
+    /// Sequence number within the slice. Intraday settlements start at [`INTRADAY_PART`], so they cannot
+    /// collide with the same day's end-of-day postings.
+    pub part: u32,
+}
+
+/// First key part of postings made before end of day, such as at account closure.
+pub const INTRADAY_PART: u32 = 1 << 31;
+
+impl fmt::Display for PostingKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "end-of-day/{}/{}/{}/{}", self.day, self.kind.as_str(), self.account, self.part)
+    }
+}
+
+/// A line of a posting.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Line {
+    /// Customer account; `None` for internal accounts.
+    pub account: Option<AccountNumber>,
+    /// General ledger entry.
+    pub entry: Entry,
+}
+
+/// A posting of at most 16 lines, balanced per booking entity and currency.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Posting {
+    /// Idempotency key.
+    pub key: PostingKey,
+    /// Booking date.
+    pub booked_on: Date,
+    /// Value date.
+    pub value_on: Date,
+    /// Narrative, if it differs from the default.
+    pub text: Option<String>,
+    /// Posting lines.
+    pub lines: Vec<Line>,
+}
+
+/// A customer account with its general ledger attributes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AccountRef {
+    /// Account number.
+    pub account: AccountNumber,
+    /// Booking entity (member and branch).
+    pub entity: BookingEntity,
+    /// Product class for GL mapping.
+    pub product: ProductClass,
+}
+
+/// One leg of a posting, with the product classes that select its GL code.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Leg<'a> {
+    pub(crate) account_ref: &'a AccountRef,
+    pub(crate) product: &'a ProductClass,
+    pub(crate) other: Option<&'a ProductClass>,
+}
+
+impl<'a> Leg<'a> {
+    /// Creates a leg that uses the account's own product class.
+    pub(crate) fn of(account_ref: &'a AccountRef) -> Self {
+        Self { account_ref, product: &account_ref.product, other: None }
+    }
+}
+
+/// Chart of accounts and event mapping used to build postings.
+#[derive(Debug, Clone, Copy)]
+pub struct PostingRules<'a> {
+    /// Chart of accounts.
+    pub chart: &'a Chart,
+    /// Mapping of events to GL codes.
+    pub mapping: &'a Mapping,
+}
+
+impl PostingRules<'_> {
+    /// Builds an event's lines, adding interbranch lines if needed. A negative amount swaps debit and credit.
+    pub(crate) fn lines(
+        self,
+        event: Event,
+        debit: Leg<'_>,
+        credit: Leg<'_>,
+        amount: Money,
+    ) -> Result<Vec<Line>, ProcessingError> {
+        if amount.minor == 0 {
+            return Ok(Vec::new());
+        }
+        let (from, to) = (&debit.account_ref.entity, &credit.account_ref.entity);
+        if from.member != to.member {
+            return Err(ProcessingError::OtherMember);
+        }
+        let positive = if amount.minor < 0 {
+            amount.checked_neg().map_err(|_| ProcessingError::OutOfRange)?
+        } else {
+            amount
+        };
+        let at = |leg: Leg<'_>| {
+            self.mapping.entries(event, &leg.account_ref.entity, leg.product, leg.other, positive)
+        };
+        let [left, _] = at(debit)?;
+        let [_, right] = at(credit)?;
+        let mut lines = vec![
+            Line { account: Some(debit.account_ref.account), entry: left },
+            Line { account: Some(credit.account_ref.account), entry: right },
+        ];
+        if from != to {
+            let code = self.chart.for_purpose(Purpose::Interbranch);
+            for (entity, side) in [(from, Side::Credit), (to, Side::Debit)] {
+                let entry = Entry { entity: entity.clone(), code, side, amount: positive };
+                lines.push(Line { account: None, entry });
+            }
+        }
+        if amount.minor < 0 {
+            for line in &mut lines {
+                line.entry.side = opposite(line.entry.side);
+            }
+        }
+        Ok(lines)
+    }
+}
+
+fn opposite(side: Side) -> Side {
+    match side {
+        Side::Debit => Side::Credit,
+        Side::Credit => Side::Debit,
+    }
+}
+
+/// Daily amounts that are posted in aggregate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum AccrualKind {
+    DepositInterest,
+    LoanInterest,
+    Penalty,
+    Allowance,
+}
+
+impl AccrualKind {
+    fn booked_as(self) -> (PostingKind, Event) {
+        match self {
+            Self::DepositInterest => (PostingKind::DepositAccrual, Event::DepositInterestAccrued),
+            Self::LoanInterest => (PostingKind::LoanAccrual, Event::LoanInterestAccrued),
+            Self::Penalty => (PostingKind::PenaltyAccrual, Event::PenaltyAccrued),
+            Self::Allowance => (PostingKind::Provision, Event::LoanImpaired),
+        }
+    }
+}
+
+/// Aggregates per-account accruals into general ledger totals.
+#[derive(Debug, Default)]
+pub(crate) struct AccrualTotals(BTreeMap<(AccrualKind, BookingEntity, ProductClass, Currency), i128>);
+
+impl AccrualTotals {
+    pub(crate) fn add(
+        &mut self,
+        accrual: AccrualKind,
+        account_ref: &AccountRef,
+        currency: Currency,
+        minor: i64,
+    ) {
+        if minor != 0 {
+            let key = (accrual, account_ref.entity.clone(), account_ref.product.clone(), currency);
+            *self.0.entry(key).or_default() += i128::from(minor);
+        }
+    }
+
+    /// Builds one posting per accrual kind, entity, product and currency, booked on `day`.
+    pub(crate) fn postings(
+        self,
+        ledger: PostingRules<'_>,
+        day: Date,
+        first: AccountNumber,
+    ) -> Result<Vec<Posting>, ProcessingError> {
+        let mut postings = Vec::new();
+        for (part, ((accrual, entity, product, currency), minor)) in (0..).zip(self.0) {
+            let amount = Money::new(i64::try_from(minor).map_err(|_| ProcessingError::OutOfRange)?, currency);
+            let (kind, event) = accrual.booked_as();
+            let account_ref = AccountRef { account: first, entity, product };
+            let mut lines = ledger.lines(event, Leg::of(&account_ref), Leg::of(&account_ref), amount)?;
+            // Aggregated lines have no customer account.
+            for line in &mut lines {
+                line.account = None;
+            }
+            if !lines.is_empty() {
+                let key = PostingKey { day, kind, account: first, part };
+                postings.push(Posting { key, booked_on: day, value_on: day, text: None, lines });
+            }
+        }
+        Ok(postings)
+    }
+}

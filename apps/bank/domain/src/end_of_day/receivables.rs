@@ -1,0 +1,120 @@
+//! Customer receivables: scheduled fees and unfunded interest clawbacks, collected oldest first.
+
+use jiff::civil::Date;
+
+use crate::end_of_day::ProcessingError;
+use crate::end_of_day::posting::{AccountRef, Leg, Posting, PostingKey, PostingKind, PostingRules};
+use crate::general_ledger::Event as GlEvent;
+use crate::money::{Currency, Money};
+use crate::rules::product::fee::{Fee, FeeEvent};
+
+/// An outstanding customer receivable.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OpenItem {
+    /// Booking date.
+    pub since: Date,
+    /// Original narrative.
+    pub text: String,
+    /// Outstanding amount.
+    pub open_minor: i64,
+}
+
+/// An account with outstanding receivables.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Debtor {
+    /// The account.
+    pub account_ref: AccountRef,
+    /// Currency.
+    pub currency: Currency,
+    /// Outstanding receivables, oldest first.
+    pub items: Vec<OpenItem>,
+    /// Funds available for collection.
+    pub available_minor: i64,
+}
+
+/// Dates and key range of a collection run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct CollectionRun {
+    /// Day used in idempotency keys.
+    pub day: Date,
+    /// Booking and value date.
+    pub booked_on: Date,
+    /// First key part: 0, or [`crate::end_of_day::posting::INTRADAY_PART`].
+    pub first_part: u32,
+}
+
+impl Debtor {
+    /// Collects oldest first. Returns the amount per receivable and a posting for each non-zero amount.
+    pub fn collect(
+        &self,
+        run: CollectionRun,
+        ledger: PostingRules<'_>,
+    ) -> Result<(Vec<i64>, Vec<Posting>), ProcessingError> {
+        let mut left = self.available_minor.max(0);
+        let (mut paid, mut postings) = (Vec::with_capacity(self.items.len()), Vec::new());
+        for (part, item) in (run.first_part..).zip(&self.items) {
+            let minor = left.min(item.open_minor);
+            left -= minor;
+            paid.push(minor);
+            if minor > 0 {
+                let (amount, own) = (Money::new(minor, self.currency), Leg::of(&self.account_ref));
+                let kind = PostingKind::Collection;
+                postings.push(Posting {
+                    key: PostingKey { day: run.day, kind, account: self.account_ref.account, part },
+                    booked_on: run.booked_on,
+                    value_on: run.booked_on,
+                    text: Some(format!("owed since {}: {}", item.since, item.text)),
+                    lines: ledger.lines(GlEvent::ReceivableCollected, own, own, amount)?,
+                });
+            }
+        }
+        Ok((paid, postings))
+    }
+}
+
+/// Builds the maintenance fee posting on the last day of a month; `None` if no fee is due.
+pub fn month_fee(
+    day: Date,
+    account_ref: &AccountRef,
+    currency: Currency,
+    fees: &[Fee],
+    ledger: PostingRules<'_>,
+) -> Result<Option<Posting>, ProcessingError> {
+    if day != day.last_of_month() {
+        return Ok(None);
+    }
+    let amount = Money::new(FeeEvent::Month.scheduled_fee(fees)?, currency);
+    fee_receivable(
+        day,
+        PostingKind::MonthFee,
+        account_ref,
+        amount,
+        format!("fee for {}", day.strftime("%Y-%m")),
+        ledger,
+    )
+}
+
+/// Builds the opening fee posting; `None` if the fee is zero.
+pub fn opening_fee(
+    day: Date,
+    account_ref: &AccountRef,
+    fee: Money,
+    ledger: PostingRules<'_>,
+) -> Result<Option<Posting>, ProcessingError> {
+    fee_receivable(day, PostingKind::OpeningFee, account_ref, fee, "fee for opening".to_owned(), ledger)
+}
+
+/// Posts a fee as a receivable.
+fn fee_receivable(
+    day: Date,
+    kind: PostingKind,
+    account_ref: &AccountRef,
+    fee: Money,
+    text: String,
+    ledger: PostingRules<'_>,
+) -> Result<Option<Posting>, ProcessingError> {
+    let lines = ledger.lines(GlEvent::FeeDue, Leg::of(account_ref), Leg::of(account_ref), fee)?;
+    let key = PostingKey { day, kind, account: account_ref.account, part: 0 };
+    let posting = Posting { key, booked_on: day, value_on: day, text: Some(text), lines };
+    Ok((!posting.lines.is_empty()).then_some(posting))
+}

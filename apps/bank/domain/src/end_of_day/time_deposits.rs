@@ -1,0 +1,404 @@
+//! Accrual, maturity and withdrawal of fixed-term and notice deposits.
+//!
+//! Accrued interest is derived from the holding and posted rates, assuming contract terms are met, so there
+//! is no daily state: each day posts the difference from the previous day. An intraday change to the holding
+//! posts an adjustment for earlier days.
+//!
+//! Renewal or payout is processed at the end of the day before the (adjusted) maturity and booked on the
+//! maturity date.
+
+use jiff::ToSpan;
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+
+use crate::account_number::AccountNumber;
+use crate::end_of_day::posting::{
+    AccountRef, AccrualKind, AccrualTotals, INTRADAY_PART, Leg, Line, Posting, PostingKey, PostingKind,
+    PostingRules,
+};
+use crate::end_of_day::{ACCOUNTS_PER_SLICE_MAX, ProcessingError, SliceError, for_account};
+use crate::general_ledger::Event;
+use crate::money::{Currency, Money};
+use crate::rules::calendar::{BusinessDays, tomorrow};
+use crate::rules::fixed_term::FixedDeposit;
+use crate::rules::interest::percentage_of;
+use crate::rules::notice::{Notice, NoticeDeposit, NoticeRates};
+use crate::rules::product::ProductKind;
+use crate::rules::terms::TermTier;
+use crate::rules::withdrawal::InterestBreakdown;
+use crate::rules::{PostedRates, Rate, RateSource, RuleError};
+
+/// Current position of a time deposit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
+pub enum Holding {
+    /// A fixed-term deposit.
+    FixedTerm {
+        /// The current term.
+        deposit: FixedDeposit,
+        /// Whether it is renewed at maturity; else it is paid out.
+        renews: bool,
+    },
+    /// A notice deposit.
+    Notice {
+        /// The deposit.
+        deposit: NoticeDeposit,
+        /// The active notice, if any.
+        notice: Option<Notice>,
+    },
+}
+
+/// A time deposit.
+#[derive(Debug, Clone, PartialEq)]
+pub struct TimeDeposit<'t> {
+    /// The account.
+    pub account_ref: AccountRef,
+    /// Current position.
+    pub holding: Holding,
+    /// Product terms effective on the day.
+    pub kind: &'t ProductKind,
+    /// Product terms effective on the previous day.
+    pub kind_before: &'t ProductKind,
+    /// Funding and payout account.
+    pub paid_to: AccountRef,
+}
+
+/// Result of processing a slice of time deposits.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TimeSlice {
+    /// Deposits maturing on the next day, with their new holding; `None` if paid out.
+    pub matured: Vec<(AccountNumber, Option<Holding>)>,
+    /// Postings to book.
+    pub postings: Vec<Posting>,
+}
+
+/// Result of a withdrawal.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Withdrawal {
+    /// Itemized interest.
+    pub earned: InterestBreakdown,
+    /// Interest, rounded.
+    pub interest_minor: i64,
+    /// Withholding tax.
+    pub tax_minor: i64,
+    /// Remaining holding; `None` after a full withdrawal.
+    pub remaining: Option<Holding>,
+    /// Postings to book. Their keys are not unique across withdrawals on the same day.
+    pub postings: Vec<Posting>,
+}
+
+/// Runs end of day for time deposits. `holidays` is the calendar effective on the next day.
+pub fn accrue(
+    day: Date,
+    deposits: &[TimeDeposit<'_>],
+    (posted, holidays): (&PostedRates, &BusinessDays),
+    ledger: PostingRules<'_>,
+) -> Result<TimeSlice, SliceError> {
+    let Some(first) = deposits.first().map(|deposit| deposit.account_ref.account) else {
+        return Ok(TimeSlice::default());
+    };
+    if deposits.len() > ACCOUNTS_PER_SLICE_MAX {
+        return Err(for_account(first)(ProcessingError::SliceTooLarge));
+    }
+    let mut slice = TimeSlice::default();
+    let mut accruals = AccrualTotals::default();
+    for deposit in deposits {
+        let accrual = deposit.daily_accrual(day, posted).map_err(for_account(deposit.account_ref.account))?;
+        accruals.add(AccrualKind::DepositInterest, &deposit.account_ref, deposit.holding.currency(), accrual);
+        if let Some((next, postings)) = deposit
+            .process_maturity(day, (posted, holidays), ledger)
+            .map_err(for_account(deposit.account_ref.account))?
+        {
+            slice.matured.push((deposit.account_ref.account, next));
+            slice.postings.extend(postings);
+        }
+    }
+    slice.postings.extend(accruals.postings(ledger, day, first).map_err(for_account(first))?);
+    Ok(slice)
+}
+
+impl Holding {
+    /// Remaining principal.
+    pub fn principal(&self) -> Money {
+        match self {
+            Self::FixedTerm { deposit, .. } => deposit.principal,
+            Self::Notice { deposit, .. } => deposit.principal,
+        }
+    }
+
+    fn currency(&self) -> Currency {
+        self.principal().currency
+    }
+
+    /// Returns the holding as of `day`, with an expired notice lapsed.
+    #[must_use]
+    pub fn on(&self, day: Date) -> Self {
+        match self {
+            Self::Notice { deposit, notice: Some(notice) } if notice.withdraws < day => {
+                let mut deposit = deposit.clone();
+                deposit.lapsed.push(*notice);
+                Self::Notice { deposit, notice: None }
+            }
+            _ => self.clone(),
+        }
+    }
+}
+
+/// The rate of a term on a day.
+pub fn rate_of_term(
+    rates: &[TermTier],
+    months: u16,
+    on: Date,
+    posted: &PostedRates,
+) -> Result<Rate, RuleError> {
+    let tier = rates.iter().rev().find(|tier| tier.from_months <= months);
+    tier.ok_or(RuleError::NoTier(months))?.rate.on(on, posted)
+}
+
+/// Returns the rounded interest accrued at the end of `day`.
+fn accrued(
+    holding: &Holding,
+    kind: &ProductKind,
+    day: Date,
+    posted: &PostedRates,
+) -> Result<i64, ProcessingError> {
+    let next = tomorrow(day)?;
+    match (holding.on(next), kind) {
+        (Holding::FixedTerm { deposit, .. }, ProductKind::FixedTerm { .. }) => {
+            Ok(deposit.accrued(next)?.rounded()?)
+        }
+        (
+            Holding::Notice { deposit, .. },
+            ProductKind::NoticeDeposit { notice: terms, rate, current_rate },
+        ) => {
+            if next <= deposit.opened {
+                return Ok(0);
+            }
+            // Assume valid notice for the full balance.
+            let given = next
+                .checked_sub(i64::from(terms.notice_days).days())
+                .map_err(|_| ProcessingError::OutOfRange)?;
+            let minor = deposit.principal.minor;
+            let notice = Notice { given, withdraws: next, minor };
+            let rates = NoticeRates { notice: rate.on(day, posted)?, current: current_rate.on(day, posted)? };
+            let (earned, _) = deposit.withdraw(terms, minor, next, Some(&notice), rates)?;
+            Ok(earned.interest_minor()?)
+        }
+        _ => Err(ProcessingError::ProductMismatch),
+    }
+}
+
+impl TimeDeposit<'_> {
+    /// Returns the interest accrued at the end of the previous day.
+    fn accrued_before(
+        &self,
+        holding: &Holding,
+        day: Date,
+        posted: &PostedRates,
+    ) -> Result<i64, ProcessingError> {
+        accrued(holding, self.kind_before, day.yesterday().map_err(|_| ProcessingError::OutOfRange)?, posted)
+    }
+
+    fn daily_accrual(&self, day: Date, posted: &PostedRates) -> Result<i64, ProcessingError> {
+        let now = accrued(&self.holding, self.kind, day, posted)?;
+        now.checked_sub(self.accrued_before(&self.holding, day, posted)?).ok_or(ProcessingError::OutOfRange)
+    }
+
+    /// Returns the term with its adjusted maturity if either maturity date is reached by `on`. `kind` holds
+    /// the previous day's product terms.
+    fn due(
+        &self,
+        kind: &ProductKind,
+        on: Date,
+        holidays: &BusinessDays,
+    ) -> Result<Option<FixedDeposit>, ProcessingError> {
+        let Holding::FixedTerm { deposit, .. } = &self.holding else { return Ok(None) };
+        let ProductKind::FixedTerm { business_days, .. } = kind else {
+            return Err(ProcessingError::ProductMismatch);
+        };
+        let term = deposit.adjust_maturity(*business_days, holidays)?;
+        let is_due = deposit.maturity()? <= on || term.maturity()? <= on;
+        Ok(is_due.then_some(term))
+    }
+
+    /// True if end of day has yet to process this maturity. Intraday changes must wait, or they would be
+    /// overwritten.
+    pub fn is_maturity_pending(&self, on: Date, holidays: &BusinessDays) -> Result<bool, ProcessingError> {
+        Ok(self.due(self.kind_before, on, holidays)?.is_some())
+    }
+
+    /// Renews, pays out or postpones a term that matures on the next day.
+    fn process_maturity(
+        &self,
+        day: Date,
+        (posted, holidays): (&PostedRates, &BusinessDays),
+        ledger: PostingRules<'_>,
+    ) -> Result<Option<MaturityOutcome>, ProcessingError> {
+        let on = tomorrow(day)?;
+        let Some(deposit) = self.due(self.kind, on, holidays)? else { return Ok(None) };
+        let (Holding::FixedTerm { renews, .. }, ProductKind::FixedTerm { rates, tax, .. }) =
+            (&self.holding, self.kind)
+        else {
+            return Err(ProcessingError::ProductMismatch);
+        };
+        if deposit.maturity()? > on {
+            return Ok(Some((Some(Holding::FixedTerm { deposit, renews: *renews }), Vec::new())));
+        }
+        // Override any previously adjusted maturity date.
+        let deposit = FixedDeposit { ends: Some(on), ..deposit };
+        let interest_minor = deposit.accrued(on)?.rounded()?;
+        let tax_minor = withholding_tax(interest_minor, tax.as_ref(), on, posted)?;
+        let payout = Payout { key_day: day, on, part: 0, interest_minor, tax_minor };
+        if !renews {
+            let principal = deposit.principal.minor;
+            return Ok(Some((None, self.payout_postings(&payout, &self.paid_to, principal, ledger)?)));
+        }
+        let net = interest_minor.checked_sub(tax_minor).ok_or(ProcessingError::OutOfRange)?;
+        let rate = rate_of_term(rates, deposit.months, on, posted)?;
+        let deposit = deposit.renew(Money::new(net, deposit.principal.currency), rate)?;
+        let postings = self.payout_postings(&payout, &self.account_ref, 0, ledger)?;
+        Ok(Some((Some(Holding::FixedTerm { deposit, renews: true }), postings)))
+    }
+
+    /// Withdraws `minor` on the open day, exercising the notice for that day if there is one.
+    pub fn withdraw(
+        &self,
+        minor: i64,
+        on: Date,
+        posted: &PostedRates,
+        ledger: PostingRules<'_>,
+    ) -> Result<Withdrawal, ProcessingError> {
+        let (earned, rest, tax) = match (self.holding.on(on), self.kind) {
+            (Holding::FixedTerm { deposit, renews }, ProductKind::FixedTerm { current_rate, tax, .. }) => {
+                let earned = deposit.withdraw(minor, on, current_rate.on(on, posted)?)?;
+                let mut rest = deposit;
+                rest.principal.minor -= minor;
+                (earned, Holding::FixedTerm { deposit: rest, renews }, tax.as_ref())
+            }
+            (
+                Holding::Notice { deposit, notice },
+                ProductKind::NoticeDeposit { notice: terms, rate, current_rate },
+            ) => {
+                let rates =
+                    NoticeRates { notice: rate.on(on, posted)?, current: current_rate.on(on, posted)? };
+                // A notice for a later day stays active.
+                let (todays, later) = if notice.is_some_and(|notice| notice.withdraws == on) {
+                    (notice, None)
+                } else {
+                    (None, notice)
+                };
+                let (earned, rest) = deposit.withdraw(terms, minor, on, todays.as_ref(), rates)?;
+                (earned, Holding::Notice { deposit: rest, notice: later }, None)
+            }
+            _ => return Err(ProcessingError::ProductMismatch),
+        };
+        let interest_minor = earned.interest_minor()?;
+        let tax_minor = withholding_tax(interest_minor, tax, on, posted)?;
+        let rest = Some(rest).filter(|rest| rest.principal().minor > 0);
+        let mut postings = self.adjust_accrual(rest.as_ref(), interest_minor, on, posted, ledger)?;
+        let payout = Payout { key_day: on, on, part: INTRADAY_PART, interest_minor, tax_minor };
+        postings.extend(self.payout_postings(&payout, &self.paid_to, minor, ledger)?);
+        Ok(Withdrawal { earned, interest_minor, tax_minor, remaining: rest, postings })
+    }
+
+    /// Builds the accrual adjustment for an intraday change, so that posted accruals equal the new holding's
+    /// accrual plus `paid_minor`.
+    pub fn adjust_accrual(
+        &self,
+        now: Option<&Holding>,
+        paid_minor: i64,
+        on: Date,
+        posted: &PostedRates,
+        ledger: PostingRules<'_>,
+    ) -> Result<Vec<Posting>, ProcessingError> {
+        let before = self.accrued_before(&self.holding, on, posted)?;
+        let left = now.map_or(Ok(0), |holding| self.accrued_before(holding, on, posted))?;
+        let change = left.checked_add(paid_minor).and_then(|sum| sum.checked_sub(before));
+        let change = change.ok_or(ProcessingError::OutOfRange)?;
+        let mut accruals = AccrualTotals::default();
+        accruals.add(AccrualKind::DepositInterest, &self.account_ref, self.holding.currency(), change);
+        let mut postings = accruals.postings(ledger, on, self.account_ref.account)?;
+        for posting in &mut postings {
+            posting.key.part += INTRADAY_PART;
+        }
+        Ok(postings)
+    }
+
+    /// Builds the interest, tax and principal postings to the account `to`.
+    fn payout_postings(
+        &self,
+        payout: &Payout,
+        to: &AccountRef,
+        principal_minor: i64,
+        ledger: PostingRules<'_>,
+    ) -> Result<Vec<Posting>, ProcessingError> {
+        let money = |minor| Money::new(minor, self.holding.currency());
+        let between =
+            |account_ref| Leg { account_ref, product: &self.account_ref.product, other: Some(&to.product) };
+        let interest = money(payout.interest_minor);
+        let mut tax =
+            ledger.lines(Event::InterestTaxWithheld, Leg::of(to), Leg::of(to), money(payout.tax_minor))?;
+        // Debit the payout account but attribute the tax to this account.
+        if let Some(line) = tax.get_mut(1) {
+            line.account = Some(self.account_ref.account);
+        }
+        let of_kind: [(PostingKind, Vec<Line>); 3] = [
+            (
+                PostingKind::Interest,
+                ledger.lines(
+                    Event::DepositInterestSettled,
+                    Leg::of(&self.account_ref),
+                    Leg::of(to),
+                    interest,
+                )?,
+            ),
+            (PostingKind::InterestTax, tax),
+            (
+                PostingKind::TimeDepositPaid,
+                ledger.lines(
+                    Event::Transfer,
+                    between(&self.account_ref),
+                    between(to),
+                    money(principal_minor),
+                )?,
+            ),
+        ];
+        let posting = |(kind, lines)| {
+            let key = PostingKey {
+                day: payout.key_day,
+                kind,
+                account: self.account_ref.account,
+                part: payout.part,
+            };
+            Posting { key, booked_on: payout.on, value_on: payout.on, text: None, lines }
+        };
+        Ok(of_kind.into_iter().filter(|(_, lines)| !lines.is_empty()).map(posting).collect())
+    }
+}
+
+/// New holding and postings at maturity.
+type MaturityOutcome = (Option<Holding>, Vec<Posting>);
+
+/// Amounts and dates of a payout.
+struct Payout {
+    /// Day used in idempotency keys.
+    key_day: Date,
+    /// Booking date.
+    on: Date,
+    part: u32,
+    interest_minor: i64,
+    tax_minor: i64,
+}
+
+/// Computes withholding tax at the payment date's rate. Negative interest is not taxed.
+fn withholding_tax(
+    interest_minor: i64,
+    tax: Option<&RateSource>,
+    on: Date,
+    posted: &PostedRates,
+) -> Result<i64, ProcessingError> {
+    Ok(match tax {
+        Some(tax) => percentage_of(interest_minor.max(0), tax.on(on, posted)?)?,
+        None => 0,
+    })
+}

@@ -1,0 +1,320 @@
+//! The chart of accounts: GL codes, account classes and validation.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt;
+
+use serde::Deserialize;
+
+/// Digits of a header account, as defined by the accounting standard.
+const HEADING_DIGITS: usize = 4;
+/// Digits of a postable account.
+const POSTING_DIGITS: usize = 6;
+/// Maximum number of accounts in a chart.
+pub const ACCOUNTS_MAX: usize = 10_000;
+
+/// Debit or credit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Side {
+    /// Debit.
+    Debit,
+    /// Credit.
+    Credit,
+}
+
+/// A GL code: four digits for a header account, six for a postable account.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
+#[serde(try_from = "String")]
+pub struct Code(u32);
+
+impl Code {
+    /// Parses a four- or six-digit code.
+    pub fn parse(text: &str) -> Result<Self, ChartError> {
+        let digits = text.len() == HEADING_DIGITS || text.len() == POSTING_DIGITS;
+        let plain = text.bytes().all(|b| b.is_ascii_digit()) && !text.starts_with('0');
+        match text.parse() {
+            Ok(number) if digits && plain => Ok(Self(number)),
+            _ => Err(ChartError::Code(text.chars().take(POSTING_DIGITS + 2).collect())),
+        }
+    }
+
+    /// Returns the header account of a postable account.
+    pub fn parent(self) -> Option<Self> {
+        self.is_posting().then_some(Self(self.0 / 100))
+    }
+
+    /// True for postable accounts.
+    pub fn is_posting(self) -> bool {
+        self.0 >= 100_000
+    }
+}
+
+impl TryFrom<String> for Code {
+    type Error = ChartError;
+
+    fn try_from(text: String) -> Result<Self, ChartError> {
+        Self::parse(&text)
+    }
+}
+
+impl fmt::Display for Code {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", self.0)
+    }
+}
+
+/// Account class, indicated by the code's first digit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Class {
+    /// Assets (1).
+    Asset,
+    /// Liabilities (2).
+    Liability,
+    /// Common accounts, such as clearing, with a balance on either side (3).
+    Common,
+    /// Equity (4).
+    Equity,
+    /// Income (6).
+    Income,
+    /// Expenses (6).
+    Expense,
+}
+
+impl Class {
+    fn first_digit(self) -> u32 {
+        match self {
+            Self::Asset => 1,
+            Self::Liability => 2,
+            Self::Common => 3,
+            Self::Equity => 4,
+            Self::Income | Self::Expense => 6,
+        }
+    }
+}
+
+/// Normal balance side of an account.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum NormalBalance {
+    /// Debit.
+    Debit,
+    /// Credit.
+    Credit,
+    /// Either side.
+    Either,
+}
+
+impl NormalBalance {
+    /// True if `balance` (positive for debit) is on the normal side.
+    pub fn allows(self, balance: i128) -> bool {
+        match self {
+            Self::Debit => balance >= 0,
+            Self::Credit => balance <= 0,
+            Self::Either => true,
+        }
+    }
+}
+
+/// Role of a system account, independent of its code.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Purpose {
+    /// Teller cash.
+    Cash,
+    /// Unapplied funds.
+    Suspense,
+    /// Cross-unit transfers in transit.
+    InTransit,
+    /// Interbranch clearing.
+    Interbranch,
+    /// Intermember clearing.
+    Intermember,
+    /// Payment system clearing.
+    Clearing,
+    /// Settlement account at the central bank.
+    Nostro,
+    /// A member's settlement account at the clearing centre.
+    WithCentre,
+    /// Members' settlement deposits, in the centre's ledger.
+    OfMembers,
+    /// Fees for payments.
+    FeeIncome,
+    /// Customer receivables.
+    DueFromCustomers,
+    /// Foreign exchange position.
+    Exchange,
+    /// Retained earnings.
+    RetainedProfit,
+}
+
+impl Purpose {
+    /// Parses an internal account name, such as `in_transit`.
+    pub fn from_name(word: &str) -> Option<Self> {
+        serde_json::from_value(word.replace('_', "-").into()).ok()
+    }
+
+    /// All purposes. A chart has exactly one account for each.
+    pub const ALL: [Self; 13] = [
+        Self::Cash,
+        Self::Suspense,
+        Self::InTransit,
+        Self::Interbranch,
+        Self::Intermember,
+        Self::Clearing,
+        Self::Nostro,
+        Self::WithCentre,
+        Self::OfMembers,
+        Self::FeeIncome,
+        Self::DueFromCustomers,
+        Self::Exchange,
+        Self::RetainedProfit,
+    ];
+}
+
+/// An account of the chart.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Account {
+    /// GL code.
+    pub code: Code,
+    /// Account class.
+    pub class: Class,
+    /// Normal balance side.
+    pub normal: NormalBalance,
+    /// Chinese name, as in the standard.
+    pub name: String,
+    /// English name.
+    pub english: String,
+    /// System role, if any.
+    #[serde(default)]
+    pub purpose: Option<Purpose>,
+    /// The subledger of a control account. Control accounts do not accept manual postings.
+    #[serde(default)]
+    pub subledger: Option<String>,
+}
+
+/// A validated chart of accounts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Chart {
+    accounts: BTreeMap<Code, Account>,
+    purposes: BTreeMap<Purpose, Code>,
+}
+
+/// Chart validation errors.
+#[derive(Debug, thiserror::Error)]
+pub enum ChartError {
+    /// Malformed code.
+    #[error("invalid GL code {0:?}: use four digits for a header or six for an account")]
+    Code(String),
+    /// Malformed JSON.
+    #[error("failed to parse the chart of accounts")]
+    Parse(#[source] serde_json::Error),
+    /// Duplicate code.
+    #[error("duplicate GL code {0}")]
+    Duplicate(Code),
+    /// The header account is missing.
+    #[error("account {0} has no header account {1}")]
+    NoParent(Code, Code),
+    /// A header account has no postable accounts.
+    #[error("header account {0} has no postable accounts")]
+    NoChild(Code),
+    /// The class conflicts with the first digit or the header account.
+    #[error("the class of {0} conflicts with its first digit or header account")]
+    Class(Code),
+    /// The normal balance differs from the header account's.
+    #[error("the normal balance of {0} differs from its header account's")]
+    Normal(Code),
+    /// A name is empty.
+    #[error("{0} has no name")]
+    Name(Code),
+    /// A purpose is missing, duplicated or assigned to a header account.
+    #[error("{0:?} must be assigned to exactly one postable account")]
+    Purpose(Purpose),
+    /// Too many accounts.
+    #[error("a chart has at most {ACCOUNTS_MAX} accounts")]
+    TooMany,
+}
+
+impl Chart {
+    /// Loads the built-in chart.
+    pub fn standard() -> Result<Self, ChartError> {
+        Self::parse(include_str!("../../data/chart.json"))
+    }
+
+    /// Reads and validates a chart.
+    pub fn parse(json: &str) -> Result<Self, ChartError> {
+        Self::new(serde_json::from_str(json).map_err(ChartError::Parse)?)
+    }
+
+    /// Validates a chart.
+    pub fn new(list: Vec<Account>) -> Result<Self, ChartError> {
+        if list.len() > ACCOUNTS_MAX {
+            return Err(ChartError::TooMany);
+        }
+        let (mut accounts, mut purposes) = (BTreeMap::new(), BTreeMap::new());
+        for account in list {
+            let code = account.code;
+            if let Some(purpose) = account.purpose
+                && (!code.is_posting() || purposes.insert(purpose, code).is_some())
+            {
+                return Err(ChartError::Purpose(purpose));
+            }
+            if accounts.insert(code, account).is_some() {
+                return Err(ChartError::Duplicate(code));
+            }
+        }
+        let chart = Self { accounts, purposes };
+        chart.check()?;
+        Ok(chart)
+    }
+
+    fn check(&self) -> Result<(), ChartError> {
+        let with_children: BTreeSet<Code> = self.accounts.keys().filter_map(|code| code.parent()).collect();
+        for (code, account) in &self.accounts {
+            let first = code.parent().unwrap_or(*code).0 / 1000;
+            if first != account.class.first_digit() {
+                return Err(ChartError::Class(*code));
+            }
+            if account.name.trim().is_empty() || account.english.trim().is_empty() {
+                return Err(ChartError::Name(*code));
+            }
+            let Some(parent) = code.parent() else {
+                if !with_children.contains(code) {
+                    return Err(ChartError::NoChild(*code));
+                }
+                continue;
+            };
+            let heading = self.accounts.get(&parent).ok_or(ChartError::NoParent(*code, parent))?;
+            if heading.class != account.class {
+                return Err(ChartError::Class(*code));
+            }
+            if heading.normal != account.normal {
+                return Err(ChartError::Normal(*code));
+            }
+        }
+        match Purpose::ALL.into_iter().find(|purpose| !self.purposes.contains_key(purpose)) {
+            Some(purpose) => Err(ChartError::Purpose(purpose)),
+            None => Ok(()),
+        }
+    }
+
+    /// Looks up a postable or header account.
+    pub fn get(&self, code: Code) -> Option<&Account> {
+        self.accounts.get(&code)
+    }
+
+    /// True if the code is a postable account of this chart.
+    pub fn is_postable(&self, code: Code) -> bool {
+        code.is_posting() && self.accounts.contains_key(&code)
+    }
+
+    /// The account for a purpose; every chart has one.
+    pub fn for_purpose(&self, purpose: Purpose) -> Code {
+        self.purposes[&purpose]
+    }
+
+    /// Iterates over all accounts in code order.
+    pub fn accounts(&self) -> impl Iterator<Item = &Account> {
+        self.accounts.values()
+    }
+}

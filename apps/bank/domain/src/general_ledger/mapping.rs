@@ -1,0 +1,346 @@
+//! Maps accounting events and product classes to GL codes.
+
+use std::collections::BTreeMap;
+
+use serde::Deserialize;
+
+use crate::general_ledger::chart::{Chart, ChartError, Code, Purpose, Side};
+use crate::money::Money;
+use crate::parties::{BranchId, MemberId};
+
+/// Maximum number of code overrides.
+pub const OVERRIDES_MAX: usize = 100_000;
+
+/// An accounting event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Event {
+    /// Cash deposit.
+    CashDeposit,
+    /// Cash withdrawal.
+    CashWithdrawal,
+    /// Transfer within a branch.
+    Transfer,
+    /// Daily deposit interest accrual.
+    DepositInterestAccrued,
+    /// Deposit interest payment.
+    DepositInterestSettled,
+    /// Withholding tax on interest.
+    InterestTaxWithheld,
+    /// Fee debited from an account.
+    FeeTaken,
+    /// Scheduled fee posted as a receivable.
+    FeeDue,
+    /// Receivable collected from an account.
+    ReceivableCollected,
+    /// Loan disbursement into a deposit.
+    LoanDisbursed,
+    /// Principal repayment from a deposit.
+    LoanRepaid,
+    /// Daily loan interest accrual.
+    LoanInterestAccrued,
+    /// Loan interest payment from a deposit.
+    LoanInterestPaid,
+    /// Daily penalty interest accrual.
+    PenaltyAccrued,
+    /// Penalty interest payment from a deposit.
+    PenaltyPaid,
+    /// Increase in the loss allowance.
+    LoanImpaired,
+    /// Loan write-off.
+    LoanWrittenOff,
+    /// Sent to another unit.
+    UnitTransferSent,
+    /// Arrived from another unit.
+    UnitTransferReceived,
+    /// Sent to another branch.
+    BranchTransferSent,
+    /// Arrived from another branch.
+    BranchTransferReceived,
+    /// Sent to another member.
+    MemberTransferSent,
+    /// Arrived from another member.
+    MemberTransferReceived,
+    /// Sent through a payment system.
+    PaymentSent,
+    /// Arrived through a payment system.
+    PaymentReceived,
+    /// Inbound payment posted to suspense.
+    PaymentUnassigned,
+    /// Suspense item applied to an account.
+    SuspenseAssigned,
+    /// Account became dormant.
+    FellDormant,
+    /// Dormant account was reactivated.
+    Revived,
+}
+
+impl Event {
+    /// All events. A mapping defines each exactly once.
+    pub const ALL: [Self; 29] = [
+        Self::CashDeposit,
+        Self::CashWithdrawal,
+        Self::Transfer,
+        Self::DepositInterestAccrued,
+        Self::DepositInterestSettled,
+        Self::InterestTaxWithheld,
+        Self::FeeTaken,
+        Self::FeeDue,
+        Self::ReceivableCollected,
+        Self::LoanDisbursed,
+        Self::LoanRepaid,
+        Self::LoanInterestAccrued,
+        Self::LoanInterestPaid,
+        Self::PenaltyAccrued,
+        Self::PenaltyPaid,
+        Self::LoanImpaired,
+        Self::LoanWrittenOff,
+        Self::UnitTransferSent,
+        Self::UnitTransferReceived,
+        Self::BranchTransferSent,
+        Self::BranchTransferReceived,
+        Self::MemberTransferSent,
+        Self::MemberTransferReceived,
+        Self::PaymentSent,
+        Self::PaymentReceived,
+        Self::PaymentUnassigned,
+        Self::SuspenseAssigned,
+        Self::FellDormant,
+        Self::Revived,
+    ];
+}
+
+/// Product class for GL mapping, such as `personal-current`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Deserialize)]
+pub struct ProductClass(String);
+
+impl ProductClass {
+    /// Creates a class. The name is validated when the mapping is used.
+    pub fn new(name: impl Into<String>) -> Self {
+        Self(name.into())
+    }
+}
+
+/// Selects the GL code for one side of an event.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(try_from = "String")]
+enum Leg {
+    /// A fixed code.
+    Fixed(Code),
+    /// The product's principal.
+    Principal,
+    /// The principal of the other product of the event.
+    OtherPrincipal,
+    /// The product's accrued interest.
+    Accrued,
+    /// The product's interest as income or expense.
+    Result,
+}
+
+impl TryFrom<String> for Leg {
+    type Error = ChartError;
+
+    fn try_from(text: String) -> Result<Self, ChartError> {
+        Ok(match text.as_str() {
+            "principal" => Self::Principal,
+            "other-principal" => Self::OtherPrincipal,
+            "accrued" => Self::Accrued,
+            "result" => Self::Result,
+            code => Self::Fixed(Code::parse(code)?),
+        })
+    }
+}
+
+/// GL codes of a product class.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Product {
+    class: ProductClass,
+    principal: Code,
+    accrued: Code,
+    result: Code,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct EventRow {
+    event: Event,
+    debit: Leg,
+    credit: Leg,
+}
+
+#[derive(Debug, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Tables {
+    products: Vec<Product>,
+    events: Vec<EventRow>,
+}
+
+/// A booking entity: one branch of one member.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct BookingEntity {
+    /// Member ID.
+    pub member: MemberId,
+    /// Branch ID.
+    pub branch: BranchId,
+}
+
+/// A line of the general ledger.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Entry {
+    /// Booking entity (member and branch).
+    pub entity: BookingEntity,
+    /// GL code.
+    pub code: Code,
+    /// Debit or credit.
+    pub side: Side,
+    /// Amount; always positive.
+    pub amount: Money,
+}
+
+/// Errors from loading or applying a mapping.
+#[derive(Debug, thiserror::Error)]
+pub enum MappingError {
+    /// Malformed JSON.
+    #[error("failed to parse the GL mapping")]
+    Parse(#[source] serde_json::Error),
+    /// The code is not postable or not allowed here.
+    #[error("GL code {0} is not a valid postable account for this mapping")]
+    Code(Code),
+    /// An event is missing or duplicated.
+    #[error("event {0:?} must be in the mapping exactly once")]
+    Event(Event),
+    /// Duplicate product class.
+    #[error("duplicate product class {0:?}")]
+    DuplicateProduct(ProductClass),
+    /// Both sides are the same.
+    #[error("event {0:?} has the same account on both sides")]
+    SameSides(Event),
+    /// Unknown product class.
+    #[error("unknown product class {0:?}")]
+    UnknownProduct(ProductClass),
+    /// The event needs a second product.
+    #[error("event {0:?} needs the other account's product")]
+    MissingCounterparty(Event),
+    /// The amount is not positive.
+    #[error("entry amount must be positive")]
+    Amount,
+    /// Too many overrides.
+    #[error("at most {OVERRIDES_MAX} overrides are allowed")]
+    TooMany,
+}
+
+/// A validated mapping of events and product classes to GL codes.
+#[derive(Debug, Clone)]
+pub struct Mapping {
+    products: BTreeMap<ProductClass, Product>,
+    events: BTreeMap<Event, (Leg, Leg)>,
+    /// Replacement codes per member or branch.
+    overrides: BTreeMap<(MemberId, Option<BranchId>, Code), Code>,
+}
+
+impl Mapping {
+    /// Loads the built-in mapping.
+    pub fn standard(chart: &Chart) -> Result<Self, MappingError> {
+        Self::parse(include_str!("../../data/mapping.json"), chart)
+    }
+
+    /// Parses a mapping. Every event must appear once and every code must be postable.
+    pub fn parse(json: &str, chart: &Chart) -> Result<Self, MappingError> {
+        let tables: Tables = serde_json::from_str(json).map_err(MappingError::Parse)?;
+        let mut mapping =
+            Self { products: BTreeMap::new(), events: BTreeMap::new(), overrides: BTreeMap::new() };
+        let postable = |code: Code| {
+            if chart.is_postable(code) { Ok(()) } else { Err(MappingError::Code(code)) }
+        };
+        for product in tables.products {
+            [product.principal, product.accrued, product.result].into_iter().try_for_each(postable)?;
+            if let Some(duplicate) = mapping.products.insert(product.class.clone(), product) {
+                return Err(MappingError::DuplicateProduct(duplicate.class));
+            }
+        }
+        for row in tables.events {
+            for leg in [row.debit, row.credit] {
+                if let Leg::Fixed(code) = leg {
+                    postable(code)?;
+                }
+            }
+            if row.debit == row.credit {
+                return Err(MappingError::SameSides(row.event));
+            }
+            if mapping.events.insert(row.event, (row.debit, row.credit)).is_some() {
+                return Err(MappingError::Event(row.event));
+            }
+        }
+        match Event::ALL.into_iter().find(|event| !mapping.events.contains_key(event)) {
+            Some(event) => Err(MappingError::Event(event)),
+            None => Ok(mapping),
+        }
+    }
+
+    /// Overrides a code for a member or branch with one of the same class. Clearing codes cannot be
+    /// overridden.
+    pub fn add_override(
+        &mut self,
+        chart: &Chart,
+        member: MemberId,
+        branch: Option<BranchId>,
+        standard: Code,
+        replacement: Code,
+    ) -> Result<(), MappingError> {
+        let class = |code| match chart.get(code) {
+            Some(account) if chart.is_postable(code) => Ok(account.class),
+            _ => Err(MappingError::Code(code)),
+        };
+        if class(standard)? != class(replacement)? {
+            return Err(MappingError::Code(replacement));
+        }
+        // In-transit amounts are found by these codes; an override would hide them.
+        let clears = [Purpose::InTransit, Purpose::Interbranch, Purpose::Intermember, Purpose::Clearing];
+        if let Some(code) =
+            clears.map(|p| chart.for_purpose(p)).into_iter().find(|c| [standard, replacement].contains(c))
+        {
+            return Err(MappingError::Code(code));
+        }
+        if self.overrides.len() >= OVERRIDES_MAX {
+            return Err(MappingError::TooMany);
+        }
+        self.overrides.insert((member, branch, standard), replacement);
+        Ok(())
+    }
+
+    /// Builds an event's debit and credit entries in one booking entity.
+    pub fn entries(
+        &self,
+        event: Event,
+        entity: &BookingEntity,
+        product: &ProductClass,
+        other: Option<&ProductClass>,
+        amount: Money,
+    ) -> Result<[Entry; 2], MappingError> {
+        if amount.minor <= 0 {
+            return Err(MappingError::Amount);
+        }
+        let (debit, credit) = self.events.get(&event).ok_or(MappingError::Event(event))?;
+        let of = |class: &ProductClass| {
+            self.products.get(class).ok_or_else(|| MappingError::UnknownProduct(class.clone()))
+        };
+        let entry = |leg: Leg, side| {
+            let code = match leg {
+                Leg::Fixed(code) => code,
+                Leg::Principal => of(product)?.principal,
+                Leg::OtherPrincipal => of(other.ok_or(MappingError::MissingCounterparty(event))?)?.principal,
+                Leg::Accrued => of(product)?.accrued,
+                Leg::Result => of(product)?.result,
+            };
+            Ok(Entry { entity: entity.clone(), code: self.resolve(entity, code), side, amount })
+        };
+        Ok([entry(*debit, Side::Debit)?, entry(*credit, Side::Credit)?])
+    }
+
+    /// Applies overrides. A branch override takes precedence over the member's.
+    fn resolve(&self, entity: &BookingEntity, standard: Code) -> Code {
+        let at = |branch| self.overrides.get(&(entity.member.clone(), branch, standard)).copied();
+        at(Some(entity.branch.clone())).or_else(|| at(None)).unwrap_or(standard)
+    }
+}

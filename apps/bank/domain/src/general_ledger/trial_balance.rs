@@ -1,0 +1,241 @@
+//! Trial balances by member, branch, currency and GL code, with 128-bit sums.
+
+use std::collections::BTreeMap;
+
+use crate::general_ledger::chart::{Chart, Class, Code, Purpose, Side};
+use crate::general_ledger::mapping::{BookingEntity, Entry};
+use crate::money::Currency;
+use crate::parties::{BranchId, MemberId};
+
+/// Turnover on both sides, in minor units.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub struct Turnover {
+    /// Sum of debits.
+    pub debits: i128,
+    /// Sum of credits.
+    pub credits: i128,
+}
+
+impl Turnover {
+    /// Returns the balance, positive for debit.
+    pub fn balance(self) -> i128 {
+        self.debits - self.credits
+    }
+
+    fn add(&mut self, other: Self) {
+        self.debits += other.debits;
+        self.credits += other.credits;
+    }
+}
+
+/// The internal clearing centre.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Centre {
+    /// The member that holds the other members' settlement accounts.
+    pub member: MemberId,
+    /// Branch ID of every member's clearing desk.
+    pub desk: BranchId,
+}
+
+impl Centre {
+    /// Returns a member's clearing desk.
+    pub fn desk(&self, member: &MemberId) -> BookingEntity {
+        BookingEntity { member: member.clone(), branch: self.desk.clone() }
+    }
+
+    /// Returns the centre's own clearing desk.
+    pub fn entity(&self) -> BookingEntity {
+        self.desk(&self.member)
+    }
+}
+
+/// An entry that cannot be added to a trial balance.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum TrialError {
+    /// The code is not postable.
+    #[error("entry of member {}, branch {} uses non-postable GL code {code}", entity.member, entity.branch)]
+    Code {
+        /// Booking entity (member and branch).
+        entity: BookingEntity,
+        /// The code.
+        code: Code,
+    },
+    /// The amount is not positive.
+    #[error("entry of member {}, branch {} on {code} has a non-positive amount", entity.member, entity.branch)]
+    Amount {
+        /// Booking entity (member and branch).
+        entity: BookingEntity,
+        /// The code.
+        code: Code,
+    },
+}
+
+/// A difference between debits and credits.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("ledger {}/{} in {currency} is unbalanced by {difference_minor} minor units", entity.member, entity.branch)]
+pub struct Imbalance {
+    /// Booking entity.
+    pub entity: BookingEntity,
+    /// Currency.
+    pub currency: Currency,
+    /// Debits less credits.
+    pub difference_minor: i128,
+}
+
+/// A balance opposite to its normal side, such as an overdraft. Informational, not an error.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AbnormalBalance {
+    /// Booking entity.
+    pub entity: BookingEntity,
+    /// Currency.
+    pub currency: Currency,
+    /// GL code.
+    pub code: Code,
+    /// Balance, positive for debit.
+    pub balance_minor: i128,
+}
+
+/// Debit and credit totals per booking entity, currency and GL code.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct TrialBalance {
+    lines: BTreeMap<(BookingEntity, Currency, Code), Turnover>,
+}
+
+impl TrialBalance {
+    /// Sums entries. Fails on non-postable codes and non-positive amounts.
+    pub fn of<'a>(chart: &Chart, entries: impl IntoIterator<Item = &'a Entry>) -> Result<Self, TrialError> {
+        let mut trial = Self::default();
+        for entry in entries {
+            let entity = || entry.entity.clone();
+            if !chart.is_postable(entry.code) {
+                return Err(TrialError::Code { entity: entity(), code: entry.code });
+            }
+            if entry.amount.minor <= 0 {
+                return Err(TrialError::Amount { entity: entity(), code: entry.code });
+            }
+            let line = trial.lines.entry((entity(), entry.amount.currency, entry.code)).or_default();
+            match entry.side {
+                Side::Debit => line.debits += i128::from(entry.amount.minor),
+                Side::Credit => line.credits += i128::from(entry.amount.minor),
+            }
+        }
+        Ok(trial)
+    }
+
+    /// Adds the trial balance of another unit or day.
+    pub fn merge(&mut self, other: &Self) {
+        for (key, turnover) in &other.lines {
+            self.lines.entry(key.clone()).or_default().add(*turnover);
+        }
+    }
+
+    /// Derives interbranch and intermember positions from each entity's imbalance.
+    ///
+    /// Postings sum to zero, so an entity's imbalance is its position against the others: a branch holds it
+    /// with its member's desk, and each desk with the centre. A real imbalance remains at the centre.
+    pub fn clear(&mut self, chart: &Chart, centre: &Centre) {
+        let (branches, members) =
+            (chart.for_purpose(Purpose::Interbranch), chart.for_purpose(Purpose::Intermember));
+        let mut owed: BTreeMap<(BookingEntity, Currency, Code), i128> = BTreeMap::new();
+        for Imbalance { entity, currency, difference_minor } in self.imbalances() {
+            let desk = centre.desk(&entity.member);
+            for (from, to, code) in [(&entity, &desk, branches), (&desk, &centre.entity(), members)] {
+                if from != to {
+                    *owed.entry((from.clone(), currency, code)).or_default() -= difference_minor;
+                    *owed.entry((to.clone(), currency, code)).or_default() += difference_minor;
+                }
+            }
+        }
+        for (key, minor) in owed.into_iter().filter(|(_, minor)| *minor != 0) {
+            let turnover = Turnover { debits: minor.max(0), credits: (-minor).max(0) };
+            self.lines.entry(key).or_default().add(turnover);
+        }
+    }
+
+    /// Returns the non-zero intermember positions, excluding the centre's; positive means receivable.
+    pub fn positions(&self, chart: &Chart, centre: &Centre) -> BTreeMap<(MemberId, Currency), i128> {
+        let code = chart.for_purpose(Purpose::Intermember);
+        let mut positions = BTreeMap::new();
+        for (entity, currency, _, turnover) in self.lines().filter(|line| line.2 == code) {
+            if entity.member != centre.member {
+                *positions.entry((entity.member.clone(), currency)).or_default() += turnover.balance();
+            }
+        }
+        positions.retain(|_, minor| *minor != 0);
+        positions
+    }
+
+    /// Iterates over the lines.
+    pub fn lines(&self) -> impl Iterator<Item = (&BookingEntity, Currency, Code, Turnover)> {
+        self.lines.iter().map(|((entity, currency, code), turnover)| (entity, *currency, *code, *turnover))
+    }
+
+    /// Returns every entity and currency whose debits and credits differ.
+    pub fn imbalances(&self) -> Vec<Imbalance> {
+        let mut sums: BTreeMap<(&BookingEntity, Currency), i128> = BTreeMap::new();
+        for (entity, currency, _, turnover) in self.lines() {
+            *sums.entry((entity, currency)).or_default() += turnover.balance();
+        }
+        let unbalanced = sums.into_iter().filter(|(_, difference_minor)| *difference_minor != 0);
+        unbalanced
+            .map(|((entity, currency), difference_minor)| Imbalance {
+                entity: entity.clone(),
+                currency,
+                difference_minor,
+            })
+            .collect()
+    }
+
+    /// Returns the balances opposite to their normal side.
+    pub fn abnormal_balances(&self, chart: &Chart) -> Vec<AbnormalBalance> {
+        let abnormal = self.lines().filter(|(_, _, code, turnover)| {
+            chart.get(*code).is_some_and(|account| !account.normal.allows(turnover.balance()))
+        });
+        let to_balance = |(entity, currency, code, turnover): (&BookingEntity, Currency, Code, Turnover)| {
+            AbnormalBalance { entity: entity.clone(), currency, code, balance_minor: turnover.balance() }
+        };
+        abnormal.map(to_balance).collect()
+    }
+
+    /// Rolls turnover up to header accounts.
+    pub fn headings(&self) -> BTreeMap<(BookingEntity, Currency, Code), Turnover> {
+        let mut headings: BTreeMap<_, Turnover> = BTreeMap::new();
+        for (entity, currency, code, turnover) in self.lines() {
+            let heading = code.parent().unwrap_or(code);
+            headings.entry((entity.clone(), currency, heading)).or_default().add(turnover);
+        }
+        headings
+    }
+
+    /// Returns balances per member, currency and class, positive for debit. They sum to zero.
+    pub fn classes(&self, chart: &Chart) -> BTreeMap<(MemberId, Currency, Class), i128> {
+        let mut classes = BTreeMap::new();
+        for (entity, currency, code, turnover) in self.lines() {
+            if let Some(account) = chart.get(code) {
+                let key = (entity.member.clone(), currency, account.class);
+                *classes.entry(key).or_default() += turnover.balance();
+            }
+        }
+        classes
+    }
+
+    /// Returns net interbranch balances per member and currency; zero when nothing is in transit.
+    pub fn interbranch_balances(&self, chart: &Chart) -> BTreeMap<(MemberId, Currency), i128> {
+        let code = chart.for_purpose(Purpose::Interbranch);
+        let mut open = BTreeMap::new();
+        for (entity, currency, _, turnover) in self.lines().filter(|line| line.2 == code) {
+            *open.entry((entity.member.clone(), currency)).or_default() += turnover.balance();
+        }
+        open
+    }
+
+    /// Returns the group-wide balance per currency of a system account, such as [`Purpose::InTransit`].
+    pub fn group_balance(&self, chart: &Chart, purpose: Purpose) -> BTreeMap<Currency, i128> {
+        let code = chart.for_purpose(purpose);
+        let mut open = BTreeMap::new();
+        for (_, currency, _, turnover) in self.lines().filter(|line| line.2 == code) {
+            *open.entry(currency).or_default() += turnover.balance();
+        }
+        open
+    }
+}

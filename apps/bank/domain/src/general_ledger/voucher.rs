@@ -1,0 +1,76 @@
+//! Validation of manual journal vouchers.
+
+use crate::general_ledger::chart::{Chart, Code, Side};
+use crate::general_ledger::mapping::Entry;
+use crate::money::{Currency, Money};
+
+/// Maximum entries per voucher.
+pub const ENTRIES_MAX: usize = 100;
+
+/// Voucher validation errors.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum VoucherError {
+    /// Too few or too many entries.
+    #[error("a voucher must have 2 to {ENTRIES_MAX} entries")]
+    Count,
+    /// An amount is not positive.
+    #[error("entry amount must be positive")]
+    Amount,
+    /// The total overflows.
+    #[error("the voucher total is out of range")]
+    TooLarge,
+    /// Two currencies.
+    #[error("the voucher mixes {0} and {1}; submit one voucher per currency")]
+    Currencies(Currency, Currency),
+    /// Debits and credits differ.
+    #[error("debits and credits differ by {0}")]
+    Unbalanced(Money),
+    /// The code is not postable.
+    #[error("GL code {0} is not a postable account")]
+    Code(Code),
+    /// The code is a control account.
+    #[error("{code} ({name}) is the control account for {subledger} and cannot be posted manually")]
+    ControlAccount {
+        /// The code.
+        code: Code,
+        /// Account name.
+        name: String,
+        /// The subledger it summarizes.
+        subledger: String,
+    },
+}
+
+/// Validates a voucher and returns its total debits.
+pub fn total(chart: &Chart, entries: &[Entry]) -> Result<Money, VoucherError> {
+    let first = entries.first().filter(|_| (2..=ENTRIES_MAX).contains(&entries.len()));
+    let currency = first.ok_or(VoucherError::Count)?.amount.currency;
+    let (mut debits, mut credits) = (0_i64, 0_i64);
+    for Entry { code, side, amount, .. } in entries {
+        check_manual_posting(chart, *code)?;
+        if amount.currency != currency {
+            return Err(VoucherError::Currencies(currency, amount.currency));
+        }
+        if amount.minor <= 0 {
+            return Err(VoucherError::Amount);
+        }
+        let sum = if *side == Side::Debit { &mut debits } else { &mut credits };
+        *sum = sum.checked_add(amount.minor).ok_or(VoucherError::TooLarge)?;
+    }
+    if debits == credits {
+        Ok(Money::new(debits, currency))
+    } else {
+        Err(VoucherError::Unbalanced(Money::new((debits - credits).abs(), currency)))
+    }
+}
+
+/// Rejects non-postable codes and control accounts.
+fn check_manual_posting(chart: &Chart, code: Code) -> Result<(), VoucherError> {
+    let account = chart.get(code).filter(|_| chart.is_postable(code)).ok_or(VoucherError::Code(code))?;
+    match &account.subledger {
+        None => Ok(()),
+        Some(subledger) => {
+            let (name, subledger) = (account.english.clone(), subledger.clone());
+            Err(VoucherError::ControlAccount { code, name, subledger })
+        }
+    }
+}

@@ -1,0 +1,15 @@
+//! Business rules of the core bank. Pure: no I/O, clock or runtime.
+
+mod account_number;
+pub mod controls;
+pub mod end_of_day;
+mod error_code;
+pub mod general_ledger;
+pub mod messages;
+mod money;
+pub mod parties;
+pub mod rules;
+
+pub use account_number::{AccountNumber, AccountNumberError, SERIAL_LIMIT};
+pub use error_code::BankCode;
+pub use money::{Currency, Money, MoneyError};

@@ -1,0 +1,163 @@
+//! `camt.053.001.08`: bank-to-customer statements. Unbalanced statements are rejected on read and write.
+
+mod read;
+mod schema;
+mod summary;
+mod write;
+
+use jiff::civil::Date;
+
+use crate::messages::common::{Account, Agent, CodeChoice, Party};
+use crate::messages::date_time::IsoDateTime;
+use crate::messages::error::{MessageError, MessageErrorCode, Scope};
+use crate::money::Money;
+
+pub use read::read;
+pub use schema::SCHEMA;
+pub use write::write;
+
+/// The message's namespace.
+pub const NAMESPACE: &str = "urn:iso:std:iso:20022:tech:xsd:camt.053.001.08";
+
+/// A booked end-of-day balance; negative if overdrawn.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Balance {
+    /// Amount.
+    pub amount: Money,
+    /// Balance date.
+    pub day: Date,
+}
+
+/// ISO 20022 bank transaction code, such as `PMNT` `RCDT` `DMCT`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TransactionCode {
+    /// Domain: `PMNT` are payments, `ACMT` account management.
+    pub domain: String,
+    /// Family: `RCDT` are received credit transfers.
+    pub family: String,
+    /// Sub-family: `DMCT` are domestic ones.
+    pub subfamily: String,
+}
+
+impl TransactionCode {
+    /// A code from its three parts.
+    pub fn new(domain: &str, family: &str, subfamily: &str) -> Self {
+        Self { domain: domain.into(), family: family.into(), subfamily: subfamily.into() }
+    }
+}
+
+/// Transaction details of an entry (`TxDtls`).
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Details {
+    /// Instruction ID (`InstrId`).
+    pub instruction_id: Option<String>,
+    /// End-to-end ID, assigned by the customer.
+    pub end_to_end_id: Option<String>,
+    /// Unique end-to-end transaction reference.
+    pub uetr: Option<String>,
+    /// Transaction ID, assigned by the first agent.
+    pub transaction_id: Option<String>,
+    /// Debtor.
+    pub debtor: Option<Party>,
+    /// Debtor account.
+    pub debtor_account: Option<Account>,
+    /// Creditor.
+    pub creditor: Option<Party>,
+    /// Creditor account.
+    pub creditor_account: Option<Account>,
+    /// Purpose.
+    pub purpose: Option<CodeChoice>,
+    /// Unstructured remittance information, at most 140 characters per line.
+    pub remittance: Vec<String>,
+}
+
+/// A statement entry (`Ntry`).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Entry {
+    /// Entry reference, unique within the statement.
+    pub reference: Option<String>,
+    /// Amount, positive for credit.
+    pub amount: Money,
+    /// Reversal indicator.
+    pub reversal: bool,
+    /// Booking date.
+    pub booked_on: Date,
+    /// Value date.
+    pub value_on: Date,
+    /// Account servicer reference: the posting ID.
+    pub servicer_reference: Option<String>,
+    /// Bank transaction code.
+    pub code: TransactionCode,
+    /// Transaction details.
+    pub details: Option<Details>,
+    /// Additional information, at most 500 characters.
+    pub info: Option<String>,
+}
+
+/// A statement of one account in one currency.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Statement {
+    /// Statement ID.
+    pub id: String,
+    /// Electronic sequence number per account, from 1; at most 15 digits.
+    pub sequence: Option<u64>,
+    /// Creation time.
+    pub created: Option<IsoDateTime>,
+    /// Statement period, inclusive.
+    pub period: Option<(IsoDateTime, IsoDateTime)>,
+    /// The account.
+    pub account: Account,
+    /// Account owner.
+    pub owner: Option<Party>,
+    /// Account servicer.
+    pub servicer: Option<Agent>,
+    /// Opening booked balance (`OPBD`).
+    pub opening: Balance,
+    /// Closing booked balance (`CLBD`).
+    pub closing: Balance,
+    /// Entries in booking order.
+    pub entries: Vec<Entry>,
+}
+
+/// A `BkToCstmrStmt` message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Statements {
+    /// Message ID.
+    pub message_id: String,
+    /// Creation time.
+    pub created: IsoDateTime,
+    /// One or more statements.
+    pub statements: Vec<Statement>,
+}
+
+impl Statement {
+    /// Checks that opening balance plus entries equals closing balance, in one currency.
+    fn check_balance(&self, path: &str) -> Result<(), MessageError> {
+        let currency = self.opening.amount.currency;
+        let violation =
+            |code, detail| MessageError { path: path.to_owned(), code, detail, scope: Scope::Message };
+        let amounts = self.entries.iter().map(|entry| entry.amount);
+        let of_account = self.account.currency.unwrap_or(currency);
+        let others = amounts.clone().chain([self.closing.amount]).map(|amount| amount.currency);
+        if let Some(other) = others.chain([of_account]).find(|other| *other != currency) {
+            let detail = format!("a {currency} statement contains {other}");
+            return Err(violation(MessageErrorCode::CurrencyMixed, detail));
+        }
+        // Use 128 bits because intermediate sums can overflow.
+        let entries: i128 = amounts.map(|amount| i128::from(amount.minor)).sum();
+        if i128::from(self.opening.amount.minor) + entries != i128::from(self.closing.amount.minor) {
+            let detail = format!(
+                "opening balance {} plus {} entries does not equal closing balance {}",
+                self.opening.amount,
+                self.entries.len(),
+                self.closing.amount
+            );
+            return Err(violation(MessageErrorCode::StatementUnbalanced, detail));
+        }
+        Ok(())
+    }
+}
+
+fn path_of(n: usize) -> String {
+    format!("/Document/BkToCstmrStmt/Stmt[{}]", n + 1)
+}

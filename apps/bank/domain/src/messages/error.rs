@@ -1,0 +1,212 @@
+//! Message validation errors, with stable codes, ISO 20022 reason codes and remedies.
+
+use std::fmt;
+
+/// Maximum errors listed per scope.
+pub const ERRORS_MAX: usize = 20;
+/// Maximum characters of input quoted in an error.
+const QUOTED_CHARS_MAX: usize = 40;
+
+macro_rules! fault_codes {
+    ($($(#[$doc:meta])* $name:ident = $text:literal, $reason:literal, $remedy:literal;)*) => {
+        /// Stable validation error codes. A published code never changes its text or meaning.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub enum MessageErrorCode {
+            $($(#[$doc])* $name,)*
+        }
+
+        impl MessageErrorCode {
+            /// Every code, for documentation and tests.
+            pub const ALL: &'static [Self] = &[$(Self::$name,)*];
+
+            /// The code as it appears in responses.
+            pub fn as_str(self) -> &'static str {
+                match self { $(Self::$name => $text,)* }
+            }
+
+            /// The ISO 20022 status reason (`ExternalStatusReason1Code`).
+            pub fn reason(self) -> &'static str {
+                match self { $(Self::$name => $reason,)* }
+            }
+
+            /// Suggested fix for the sender.
+            pub fn remedy(self) -> &'static str {
+                match self { $(Self::$name => $remedy,)* }
+            }
+        }
+    };
+}
+
+fault_codes! {
+    /// Not well-formed XML 1.0.
+    XmlMalformed = "xml.malformed", "FF01", "send well-formed XML 1.0";
+    /// Not UTF-8, or declared as something else.
+    XmlEncoding = "xml.encoding", "FF01", "send the message in UTF-8";
+    /// Document type, entity or processing instruction.
+    XmlForbidden = "xml.forbidden", "FF01",
+        "remove DTDs, custom entities and processing instructions";
+    /// The size, element or depth limit is exceeded.
+    XmlTooLarge = "xml.too_large", "FF01", "split the message";
+    /// Wrong message type for the endpoint.
+    MessageUnexpected = "message.unexpected", "FF01", "send a supported message type and version";
+    /// A required element is missing.
+    ElementMissing = "element.missing", "FF01", "add the element";
+    /// The element is not in the schema.
+    ElementUnknown = "element.unknown", "FF01", "remove the element, or spell it as the schema does";
+    /// The element is out of schema order.
+    ElementMisplaced = "element.misplaced", "FF01", "put the elements into the schema's order";
+    /// The element exceeds its maximum occurrences.
+    ElementRepeated = "element.repeated", "FF01", "send the element once, or as often as the schema allows";
+    /// The element is valid but unsupported.
+    ElementUnsupported = "element.unsupported", "NARR", "remove the element, or submit the payment at a branch";
+    /// Text in a complex element, or children in a simple one.
+    ElementContent = "element.content", "FF01", "match the element's content type in the schema";
+    /// The attribute is not in the schema.
+    AttributeUnknown = "attribute.unknown", "FF01", "remove the attribute";
+    /// A required attribute is missing.
+    AttributeMissing = "attribute.missing", "FF01", "add the attribute";
+    /// Empty or blank.
+    ValueEmpty = "value.empty", "FF01", "provide a value, or omit the optional element";
+    /// Longer than the schema allows.
+    ValueTooLong = "value.too_long", "FF01", "shorten the value";
+    /// The value does not match the schema's pattern.
+    ValuePattern = "value.pattern", "FF01", "use the format defined by the schema";
+    /// Not in the list of codes.
+    ValueCode = "value.code", "FF01", "use a code from the code set";
+    /// Invalid date or time.
+    ValueDate = "value.date", "DT01", "use a valid date, such as 2026-11-23 or 2026-11-23T09:30:00+08:00";
+    /// Malformed number.
+    ValueNumber = "value.number", "FF01", "use digits with an optional decimal point";
+    /// An account number whose check digits are wrong.
+    AccountCheckDigits = "account.check_digits", "AC01", "verify the account number and its check digits";
+    /// An identifier of a bank or company whose form or check digits are wrong.
+    AgentIdentifier = "agent.identifier", "RC01", "check the bank's identifier";
+    /// Unsupported currency.
+    CurrencyUnknown = "amount.currency_unknown", "AM03", "use a supported ISO 4217 currency";
+    /// More decimals than the currency has.
+    AmountDecimals = "amount.decimals", "AM12", "use at most the currency's decimal places";
+    /// Zero amount.
+    AmountZero = "amount.zero", "AM01", "use a positive amount";
+    /// The amount is out of range.
+    AmountRange = "amount.out_of_range", "AM12", "split the payment";
+    /// Mixed currencies where one is required.
+    CurrencyMixed = "amount.currency_mixed", "AM11", "send one message per currency";
+    /// The transaction count differs from the declared one.
+    CountMismatch = "count.mismatch", "AM18", "correct NbOfTxs, or send the transfers that are missing";
+    /// The total differs from the declared sum.
+    SumMismatch = "sum.mismatch", "AM10", "correct the control sum, or the amounts";
+    /// Duplicate identifier within the message.
+    IdentifierDuplicate = "identifier.duplicate", "AM05", "use unique identifiers for each transfer";
+    /// A day before the business day.
+    DatePast = "date.past", "DT01", "request execution today or later";
+    /// The date is too far in the future.
+    DateTooFar = "date.too_far", "DT01", "submit the payment closer to its execution date";
+    /// A cross-element rule is violated.
+    RuleBroken = "rule.broken", "NARR", "resolve the conflict described in the detail";
+    /// Statement balances and entries do not reconcile.
+    StatementUnbalanced = "statement.unbalanced", "NARR", "correct the entries or the balances";
+}
+
+impl fmt::Display for MessageErrorCode {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+/// The part of a message that an error rejects. Indexes start at 0; transfers are indexed per batch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Scope {
+    /// The whole message.
+    Message,
+    /// One payment instruction (`PmtInf`) with its transfers.
+    Batch(usize),
+    /// One transfer; the batch is 0 in messages that have none.
+    Transfer(usize, usize),
+}
+
+/// A message validation error.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{path}: {code}: {detail}; {}", code.remedy())]
+pub struct MessageError {
+    /// `XPath` without namespaces, such as `/Document/CstmrCdtTrfInitn/PmtInf[2]/CdtTrfTxInf[17]/Amt`.
+    pub path: String,
+    /// Error code.
+    pub code: MessageErrorCode,
+    /// Human-readable description.
+    pub detail: String,
+    /// The rejected part of the message.
+    pub scope: Scope,
+}
+
+/// Validation errors in detection order; never empty when returned as `Err`.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct MessageErrors {
+    listed: Vec<MessageError>,
+    omitted: usize,
+}
+
+impl MessageErrors {
+    /// Adds an error. Beyond [`ERRORS_MAX`], errors are only counted.
+    pub fn push(&mut self, violation: MessageError) {
+        if self.listed.len() < ERRORS_MAX { self.listed.push(violation) } else { self.omitted += 1 }
+    }
+
+    /// Appends `others` without truncation.
+    pub fn append(&mut self, others: Self) {
+        self.listed.extend(others.listed);
+        self.omitted += others.omitted;
+    }
+
+    /// The listed errors.
+    pub fn listed(&self) -> &[MessageError] {
+        &self.listed
+    }
+
+    /// Number of errors counted but not listed.
+    pub fn omitted(&self) -> usize {
+        self.omitted
+    }
+
+    /// True if there are no errors.
+    pub fn is_empty(&self) -> bool {
+        self.listed.is_empty()
+    }
+
+    /// Returns the first error's status reason code.
+    pub fn reason(&self) -> &'static str {
+        self.listed.first().map_or("NARR", |violation| violation.code.reason())
+    }
+
+    /// Returns `Err` if there are any errors.
+    pub fn into_result(self) -> Result<(), Self> {
+        if self.is_empty() { Ok(()) } else { Err(self) }
+    }
+}
+
+impl From<MessageError> for MessageErrors {
+    fn from(violation: MessageError) -> Self {
+        Self { listed: vec![violation], omitted: 0 }
+    }
+}
+
+impl fmt::Display for MessageErrors {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        for (n, violation) in self.listed.iter().enumerate() {
+            write!(f, "{}{violation}", if n == 0 { "" } else { "\n" })?;
+        }
+        if self.omitted > 0 { write!(f, "\nand {} more", self.omitted) } else { Ok(()) }
+    }
+}
+
+impl std::error::Error for MessageErrors {}
+
+/// Truncates input for use in an error.
+pub(crate) fn truncate(text: &str) -> &str {
+    text.char_indices().nth(QUOTED_CHARS_MAX).map_or(text, |(at, _)| &text[..at])
+}
+
+/// Truncates and quotes input for use in an error.
+pub(crate) fn quote(text: &str) -> String {
+    let prefix = truncate(text);
+    format!("{prefix:?}{}", if prefix.len() < text.len() { "…" } else { "" })
+}

@@ -1,0 +1,187 @@
+//! `pacs.008.001.08`: FI-to-FI customer credit transfers.
+
+mod read;
+mod rules;
+mod schema;
+mod write;
+
+use jiff::civil::Date;
+
+use crate::messages::common::{Account, Agent, ChargeBearer, CodeChoice, Party, PaymentType};
+use crate::messages::date_time::IsoDateTime;
+use crate::messages::error::MessageErrors;
+use crate::money::Money;
+
+pub use read::read;
+pub use schema::SCHEMA;
+pub use write::write;
+
+/// The message's namespace.
+pub const NAMESPACE: &str = "urn:iso:std:iso:20022:tech:xsd:pacs.008.001.08";
+/// Message name, as quoted in status reports.
+pub const NAME: &str = "pacs.008.001.08";
+
+/// Settlement method. Cover payments (`COVE`) are unsupported.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Method {
+    /// `INDA`: on an account at the instructed agent.
+    InstructedAgent,
+    /// `INGA`: on an account at the instructing agent.
+    InstructingAgent,
+    /// `CLRG`: in a clearing system.
+    Clearing,
+}
+
+impl Method {
+    /// All variants.
+    pub const ALL: [Self; 3] = [Self::InstructedAgent, Self::InstructingAgent, Self::Clearing];
+
+    /// The ISO 20022 code.
+    pub fn code(self) -> &'static str {
+        match self {
+            Self::InstructedAgent => "INDA",
+            Self::InstructingAgent => "INGA",
+            Self::Clearing => "CLRG",
+        }
+    }
+}
+
+/// Settlement information (`SttlmInf`).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Settlement {
+    /// Settlement method.
+    pub method: Method,
+    /// Settlement account; not allowed with [`Method::Clearing`].
+    pub account: Option<Account>,
+    /// Clearing system; only with [`Method::Clearing`].
+    pub clearing_system: Option<CodeChoice>,
+}
+
+/// A charge deducted by an agent.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Charge {
+    /// Amount.
+    pub amount: Money,
+    /// Charging agent.
+    pub agent: Agent,
+}
+
+/// Settlement priority (`SttlmPrty`).
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Priority {
+    /// `URGT`.
+    Urgent,
+    /// `HIGH`.
+    High,
+    /// `NORM`.
+    Normal,
+}
+
+impl Priority {
+    /// All variants.
+    pub const ALL: [Self; 3] = [Self::Urgent, Self::High, Self::Normal];
+
+    /// The ISO 20022 code.
+    pub fn code(self) -> &'static str {
+        match self {
+            Self::Urgent => "URGT",
+            Self::High => "HIGH",
+            Self::Normal => "NORM",
+        }
+    }
+}
+
+/// A credit transfer transaction (`CdtTrfTxInf`).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Transfer {
+    /// Point-to-point instruction ID (`InstrId`).
+    pub instruction_id: Option<String>,
+    /// End-to-end ID, assigned by the customer.
+    pub end_to_end_id: String,
+    /// Transaction ID, assigned by the first agent.
+    pub transaction_id: Option<String>,
+    /// Unique end-to-end transaction reference (UUID v4).
+    pub uetr: Option<String>,
+    /// Clearing system reference.
+    pub clearing_reference: Option<String>,
+    /// Payment type, unless set in the group header.
+    pub payment_type: Option<PaymentType>,
+    /// Interbank settlement amount; positive.
+    pub amount: Money,
+    /// Interbank settlement date, from the transfer or the group header.
+    pub settled_on: Date,
+    /// Settlement priority.
+    pub priority: Option<Priority>,
+    /// Acceptance time at the debtor agent.
+    pub accepted: Option<IsoDateTime>,
+    /// Instructed amount, in the settlement currency.
+    pub instructed: Option<Money>,
+    /// Charge bearer.
+    pub charge_bearer: ChargeBearer,
+    /// Charges deducted by agents.
+    pub charges: Vec<Charge>,
+    /// Instructing agent, unless set in the group header.
+    pub instructing_agent: Option<Agent>,
+    /// Instructed agent, unless set in the group header.
+    pub instructed_agent: Option<Agent>,
+    /// Intermediary agent.
+    pub intermediary: Option<Agent>,
+    /// Ultimate debtor.
+    pub ultimate_debtor: Option<Party>,
+    /// Initiating party.
+    pub initiating_party: Option<Party>,
+    /// Debtor.
+    pub debtor: Party,
+    /// Debtor account.
+    pub debtor_account: Account,
+    /// The debtor's bank.
+    pub debtor_agent: Agent,
+    /// The creditor's bank.
+    pub creditor_agent: Agent,
+    /// Creditor.
+    pub creditor: Party,
+    /// Creditor account.
+    pub creditor_account: Account,
+    /// Ultimate creditor.
+    pub ultimate_creditor: Option<Party>,
+    /// Purpose.
+    pub purpose: Option<CodeChoice>,
+    /// Unstructured remittance information, at most 140 characters per line.
+    pub remittance: Vec<String>,
+}
+
+/// A rejected transfer, with the identifiers that could be parsed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RejectedTransfer {
+    /// Index in the message, from 0.
+    pub index: usize,
+    /// Original identifier, if present.
+    pub instruction_id: Option<String>,
+    /// Original identifier, if present.
+    pub end_to_end_id: Option<String>,
+    /// Original identifier, if present.
+    pub transaction_id: Option<String>,
+    /// Validation errors.
+    pub errors: MessageErrors,
+}
+
+/// A `FIToFICstmrCdtTrf` message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Transfers {
+    /// Message ID, assigned by the sender.
+    pub message_id: String,
+    /// Creation time.
+    pub created: IsoDateTime,
+    /// Settlement information.
+    pub settlement: Settlement,
+    /// Payment type of all transfers.
+    pub payment_type: Option<PaymentType>,
+    /// Instructing agent.
+    pub instructing_agent: Option<Agent>,
+    /// Instructed agent.
+    pub instructed_agent: Option<Agent>,
+    /// Valid transfers.
+    pub transfers: Vec<Transfer>,
+    /// Rejected transfers.
+    pub rejected: Vec<RejectedTransfer>,
+}

@@ -1,0 +1,431 @@
+//! `pain.001.001.09`: customer credit transfer initiation.
+
+use jiff::civil::Date;
+
+use crate::messages::DateWindow;
+use crate::messages::common::{
+    ACCOUNT, AGENT, AMOUNT, Account, Agent, BEARER, CODED, COUNT, ChargeBearer, CodeChoice, DATE, DATE_TIME,
+    ElementBuilder, ID, PARTY, PAYMENT_TYPE, Party, PaymentType, REMITTANCE, SUM, optional_text,
+    parse_document, read_remittance, required, required_date_time, required_money, required_text,
+    write_document, write_remittance,
+};
+use crate::messages::date_time::{IsoDateTime, parse_date};
+use crate::messages::error::{MessageError, MessageErrorCode, MessageErrors, Scope};
+use crate::messages::schema::{
+    Content, ElementDecl, Validation, Value, check, one, one_or_more, optional, unsupported, value,
+};
+use crate::messages::totals::{SeenIds, Totals, sum, validate_agents, validate_party_name};
+use crate::messages::value::ExactDecimal;
+use crate::messages::xml::Element;
+use crate::money::Money;
+
+/// The message's namespace.
+pub const NAMESPACE: &str = "urn:iso:std:iso:20022:tech:xsd:pain.001.001.09";
+/// Message name, as quoted in status reports.
+pub const NAME: &str = "pain.001.001.09";
+
+/// The message's schema.
+pub const SCHEMA: ElementDecl = one("Document", Content::Sequence(&[one("CstmrCdtTrfInitn", INITIATION)]));
+
+const INITIATION: Content = Content::Sequence(&[
+    one("GrpHdr", HEADER),
+    one_or_more("PmtInf", INSTRUCTION),
+    unsupported("SplmtryData"),
+]);
+
+/// `GroupHeader85`.
+const HEADER: Content = Content::Sequence(&[
+    one("MsgId", ID),
+    one("CreDtTm", DATE_TIME),
+    unsupported("Authstn"),
+    one("NbOfTxs", COUNT),
+    optional("CtrlSum", SUM),
+    one("InitgPty", PARTY),
+    unsupported("FwdgAgt"),
+]);
+
+/// `PaymentInstruction30`.
+const INSTRUCTION: Content = Content::Sequence(&[
+    one("PmtInfId", ID),
+    one("PmtMtd", value(Value::Code(&["TRF"]))),
+    optional("BtchBookg", value(Value::Flag)),
+    optional("NbOfTxs", COUNT),
+    optional("CtrlSum", SUM),
+    optional("PmtTpInf", PAYMENT_TYPE),
+    one("ReqdExctnDt", Content::Choice(&[one("Dt", DATE), one("DtTm", DATE_TIME)])),
+    unsupported("PoolgAdjstmntDt"),
+    one("Dbtr", PARTY),
+    one("DbtrAcct", ACCOUNT),
+    one("DbtrAgt", AGENT),
+    unsupported("DbtrAgtAcct"),
+    unsupported("InstrForDbtrAgt"),
+    optional("UltmtDbtr", PARTY),
+    optional("ChrgBr", BEARER),
+    unsupported("ChrgsAcct"),
+    unsupported("ChrgsAcctAgt"),
+    one_or_more("CdtTrfTxInf", TRANSFER),
+]);
+
+/// `CreditTransferTransaction34`. Creditor and account are mandatory here because cheques are unsupported.
+const TRANSFER: Content = Content::Sequence(&[
+    one("PmtId", PAYMENT_ID),
+    optional("PmtTpInf", PAYMENT_TYPE),
+    one("Amt", Content::Choice(&[one("InstdAmt", AMOUNT), unsupported("EqvtAmt")])),
+    unsupported("XchgRateInf"),
+    optional("ChrgBr", BEARER),
+    unsupported("ChqInstr"),
+    optional("UltmtDbtr", PARTY),
+    optional("IntrmyAgt1", AGENT),
+    unsupported("IntrmyAgt1Acct"),
+    unsupported("IntrmyAgt2"),
+    unsupported("IntrmyAgt2Acct"),
+    unsupported("IntrmyAgt3"),
+    unsupported("IntrmyAgt3Acct"),
+    optional("CdtrAgt", AGENT),
+    unsupported("CdtrAgtAcct"),
+    one("Cdtr", PARTY),
+    one("CdtrAcct", ACCOUNT),
+    optional("UltmtCdtr", PARTY),
+    unsupported("InstrForCdtrAgt"),
+    unsupported("InstrForDbtrAgt"),
+    optional("Purp", CODED),
+    unsupported("RgltryRptg"),
+    unsupported("Tax"),
+    unsupported("RltdRmtInf"),
+    optional("RmtInf", REMITTANCE),
+    unsupported("SplmtryData"),
+]);
+
+const PAYMENT_ID: Content = Content::Sequence(&[
+    optional("InstrId", ID),
+    one("EndToEndId", ID),
+    optional("UETR", value(Value::Uetr)),
+]);
+
+/// Identifiers that must be unique, because the status report refers to transfers by them.
+const UNIQUE: &[&str] = &["InstrId", "EndToEndId", "UETR"];
+
+/// Requested execution date or time.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Execution {
+    /// On a day.
+    Day(Date),
+    /// At a time of a day.
+    At(IsoDateTime),
+}
+
+impl Execution {
+    /// The day in China.
+    pub fn day(self) -> Date {
+        match self {
+            Self::Day(day) => day,
+            Self::At(moment) => moment.day_in_china(),
+        }
+    }
+}
+
+/// A credit transfer transaction (`CdtTrfTxInf`).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Transfer {
+    /// Point-to-point instruction ID (`InstrId`).
+    pub instruction_id: Option<String>,
+    /// End-to-end ID, assigned by the customer.
+    pub end_to_end_id: String,
+    /// Unique end-to-end transaction reference (UUID v4).
+    pub uetr: Option<String>,
+    /// Payment type, unless set on the instruction.
+    pub payment_type: Option<PaymentType>,
+    /// Amount; always positive.
+    pub amount: Money,
+    /// Charge bearer, unless set on the instruction.
+    pub charge_bearer: Option<ChargeBearer>,
+    /// Ultimate debtor.
+    pub ultimate_debtor: Option<Party>,
+    /// Intermediary agent.
+    pub intermediary: Option<Agent>,
+    /// Creditor agent; `None` means this bank.
+    pub creditor_agent: Option<Agent>,
+    /// Creditor.
+    pub creditor: Party,
+    /// Creditor account.
+    pub creditor_account: Account,
+    /// Ultimate creditor.
+    pub ultimate_creditor: Option<Party>,
+    /// Purpose, such as `SALA` for salary.
+    pub purpose: Option<CodeChoice>,
+    /// Unstructured remittance information, at most 140 characters per line.
+    pub remittance: Vec<String>,
+}
+
+/// Transfers from one account on one day: `PmtInf`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Instruction {
+    /// Payment information ID (`PmtInfId`).
+    pub id: String,
+    /// Whether a single debit entry is requested for the batch.
+    pub batch_booking: Option<bool>,
+    /// Payment type of all transfers.
+    pub payment_type: Option<PaymentType>,
+    /// Requested execution date.
+    pub execution: Execution,
+    /// Debtor.
+    pub debtor: Party,
+    /// Debtor account.
+    pub debtor_account: Account,
+    /// Debtor agent: this bank.
+    pub debtor_agent: Agent,
+    /// Ultimate debtor.
+    pub ultimate_debtor: Option<Party>,
+    /// Charge bearer.
+    pub charge_bearer: Option<ChargeBearer>,
+    /// Valid transfers.
+    pub transfers: Vec<Transfer>,
+    /// Rejected transfers.
+    pub rejected: Vec<RejectedTransfer>,
+}
+
+/// A rejected transfer, with the identifiers that could be parsed.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RejectedTransfer {
+    /// Index in the instruction, from 0.
+    pub index: usize,
+    /// Original identifier, if present.
+    pub instruction_id: Option<String>,
+    /// Original identifier, if present.
+    pub end_to_end_id: Option<String>,
+    /// Validation errors.
+    pub errors: MessageErrors,
+}
+
+/// An instruction rejected with all its transfers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RejectedInstruction {
+    /// `PmtInfId`, if present.
+    pub id: Option<String>,
+    /// Number of transfers.
+    pub transfers: usize,
+    /// Validation errors.
+    pub errors: MessageErrors,
+}
+
+/// A `CstmrCdtTrfInitn` message.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Initiation {
+    /// Message ID, assigned by the sender.
+    pub message_id: String,
+    /// Creation time.
+    pub created: IsoDateTime,
+    /// Initiating party.
+    pub initiating_party: Party,
+    /// Valid instructions, which may contain rejected transfers.
+    pub instructions: Vec<Instruction>,
+    /// Rejected instructions.
+    pub rejected: Vec<RejectedInstruction>,
+}
+
+impl Initiation {
+    /// True if no instruction or transfer was rejected.
+    pub fn is_fully_valid(&self) -> bool {
+        self.rejected.is_empty()
+            && self.instructions.iter().all(|instruction| instruction.rejected.is_empty())
+    }
+}
+
+/// Parses a message into valid and rejected parts. `Err` rejects the whole message.
+pub fn read(bytes: &[u8], window: DateWindow) -> Result<Initiation, MessageErrors> {
+    let document = parse_document(bytes, NAMESPACE)?;
+    let mut validation = check(&document.root, &SCHEMA);
+    let body = required(&document.root, "CstmrCdtTrfInitn").map_err(MessageErrors::from)?;
+    validate(body, Some(window), &mut validation);
+    if let Some(errors) = validation.take(Scope::Message) {
+        return Err(errors);
+    }
+    Ok(initiation(body, &mut validation)?)
+}
+
+/// Applies cross-element rules. Dates are checked only if a window is given.
+fn validate(body: &Element, window: Option<DateWindow>, validation: &mut Validation) {
+    let root = "/Document/CstmrCdtTrfInitn";
+    let mut seen = SeenIds::new(UNIQUE);
+    let mut ids = std::collections::HashSet::new();
+    let mut all = Totals::NONE;
+    for (n, batch) in body.children_named("PmtInf").enumerate() {
+        let path = format!("{root}/PmtInf[{}]", n + 1);
+        let scope = Scope::Batch(n);
+        let totals = Totals::of(batch.children_named("CdtTrfTxInf"), &["Amt", "InstdAmt"]);
+        totals.check(batch, &path, scope, validation);
+        all = all.and(totals);
+        if let Some(id) = batch.text_at(&["PmtInfId"])
+            && !ids.insert(id)
+        {
+            let detail = "duplicate instruction ID".into();
+            let code = MessageErrorCode::IdentifierDuplicate;
+            validation.push(MessageError { path: format!("{path}/PmtInfId"), code, detail, scope });
+        }
+        let day = batch.child("ReqdExctnDt").and_then(|choice| read_execution(choice).ok());
+        if let Some((code, detail)) = day.and_then(|day| window?.check_execution(day.day())) {
+            validation.push(MessageError { path: format!("{path}/ReqdExctnDt"), code, detail, scope });
+        }
+        validate_agents(batch, &["DbtrAgt"], &path, scope, validation);
+        for (t, transfer) in batch.children_named("CdtTrfTxInf").enumerate() {
+            let path = format!("{path}/CdtTrfTxInf[{}]", t + 1);
+            let scope = Scope::Transfer(n, t);
+            seen.check(transfer, &path, scope, validation);
+            validate_agents(transfer, &["IntrmyAgt1", "CdtrAgt"], &path, scope, validation);
+            validate_party_name(transfer, "Cdtr", &path, scope, validation);
+            // ISO 20022 allows these elements on the instruction or the transfer, but not both.
+            for name in ["PmtTpInf", "UltmtDbtr", "ChrgBr"] {
+                if transfer.child(name).is_some() && batch.child(name).is_some() {
+                    let detail = "already set on the payment instruction".into();
+                    let code = MessageErrorCode::RuleBroken;
+                    validation.push(MessageError { path: format!("{path}/{name}"), code, detail, scope });
+                }
+            }
+        }
+    }
+    let header = body.child("GrpHdr");
+    if let Some(header) = header {
+        all.check(header, &format!("{root}/GrpHdr"), Scope::Message, validation);
+    }
+}
+
+fn initiation(body: &Element, validation: &mut Validation) -> Result<Initiation, MessageError> {
+    let header = required(body, "GrpHdr")?;
+    let (mut instructions, mut rejected) = (Vec::new(), Vec::new());
+    for (n, batch) in body.children_named("PmtInf").enumerate() {
+        match validation.take(Scope::Batch(n)) {
+            None => instructions.push(instruction(batch, n, validation)?),
+            Some(errors) => rejected.push(RejectedInstruction {
+                id: optional_text(batch, "PmtInfId"),
+                transfers: batch.children_named("CdtTrfTxInf").count(),
+                errors,
+            }),
+        }
+    }
+    Ok(Initiation {
+        message_id: required_text(header, "MsgId")?,
+        created: required_date_time(header, "CreDtTm")?,
+        initiating_party: Party::read(required(header, "InitgPty")?)?,
+        instructions,
+        rejected,
+    })
+}
+
+fn instruction(batch: &Element, n: usize, validation: &mut Validation) -> Result<Instruction, MessageError> {
+    let (mut transfers, mut rejected) = (Vec::new(), Vec::new());
+    for (index, element) in batch.children_named("CdtTrfTxInf").enumerate() {
+        match validation.take(Scope::Transfer(n, index)) {
+            None => transfers.push(transfer(element)?),
+            Some(errors) => rejected.push(RejectedTransfer {
+                index,
+                instruction_id: element.text_at(&["PmtId", "InstrId"]).map(str::to_owned),
+                end_to_end_id: element.text_at(&["PmtId", "EndToEndId"]).map(str::to_owned),
+                errors,
+            }),
+        }
+    }
+    Ok(Instruction {
+        id: required_text(batch, "PmtInfId")?,
+        batch_booking: batch.text_at(&["BtchBookg"]).map(|flag| matches!(flag, "true" | "1")),
+        payment_type: batch.child("PmtTpInf").map(PaymentType::read).transpose()?,
+        execution: read_execution(required(batch, "ReqdExctnDt")?)?,
+        debtor: Party::read(required(batch, "Dbtr")?)?,
+        debtor_account: Account::read(required(batch, "DbtrAcct")?)?,
+        debtor_agent: Agent::read(required(batch, "DbtrAgt")?)?,
+        ultimate_debtor: batch.child("UltmtDbtr").map(Party::read).transpose()?,
+        charge_bearer: ChargeBearer::read(batch),
+        transfers,
+        rejected,
+    })
+}
+
+fn read_execution(choice: &Element) -> Result<Execution, MessageError> {
+    match choice.text_at(&["Dt"]).and_then(|text| parse_date(text).ok()) {
+        Some(day) => Ok(Execution::Day(day)),
+        None => Ok(Execution::At(required_date_time(choice, "DtTm")?)),
+    }
+}
+
+fn transfer(element: &Element) -> Result<Transfer, MessageError> {
+    let id = required(element, "PmtId")?;
+    let party = |name: &str| element.child(name).map(Party::read).transpose();
+    let agent = |name: &str| element.child(name).map(Agent::read).transpose();
+    Ok(Transfer {
+        instruction_id: optional_text(id, "InstrId"),
+        end_to_end_id: required_text(id, "EndToEndId")?,
+        uetr: optional_text(id, "UETR"),
+        payment_type: element.child("PmtTpInf").map(PaymentType::read).transpose()?,
+        amount: required_money(required(element, "Amt")?, "InstdAmt")?,
+        charge_bearer: ChargeBearer::read(element),
+        ultimate_debtor: party("UltmtDbtr")?,
+        intermediary: agent("IntrmyAgt1")?,
+        creditor_agent: agent("CdtrAgt")?,
+        creditor: Party::read(required(element, "Cdtr")?)?,
+        creditor_account: Account::read(required(element, "CdtrAcct")?)?,
+        ultimate_creditor: party("UltmtCdtr")?,
+        purpose: element.child("Purp").map(CodeChoice::read).transpose()?,
+        remittance: read_remittance(element),
+    })
+}
+
+/// Serializes the valid transfers with counts and control sums. Applies all validation except date checks.
+pub fn write(message: &Initiation) -> Result<Vec<u8>, MessageErrors> {
+    let amounts = |instruction: &Instruction| {
+        instruction.transfers.iter().map(|transfer| ExactDecimal::of(transfer.amount)).collect::<Vec<_>>()
+    };
+    let all: Vec<_> = message.instructions.iter().flat_map(amounts).collect();
+    let header = ElementBuilder::new("GrpHdr")
+        .text("MsgId", &message.message_id)
+        .text("CreDtTm", message.created)
+        .text("NbOfTxs", all.len())
+        .optional_text("CtrlSum", sum(&all))
+        .push(message.initiating_party.write("InitgPty"))
+        .build();
+    let batches = message.instructions.iter().map(|batch| write_instruction(batch, &amounts(batch)));
+    let body = ElementBuilder::new("CstmrCdtTrfInitn").push(header).extend(batches).build();
+    write_document(NAMESPACE, &SCHEMA, body, |body, validation| validate(body, None, validation))
+}
+
+fn write_instruction(batch: &Instruction, amounts: &[ExactDecimal]) -> Element {
+    let execution = match batch.execution {
+        Execution::Day(day) => Element::leaf("Dt", day.to_string()),
+        Execution::At(moment) => Element::leaf("DtTm", moment.to_string()),
+    };
+    ElementBuilder::new("PmtInf")
+        .text("PmtInfId", &batch.id)
+        .text("PmtMtd", "TRF")
+        .optional_text("BtchBookg", batch.batch_booking)
+        .text("NbOfTxs", amounts.len())
+        .optional_text("CtrlSum", sum(amounts))
+        .optional(batch.payment_type.as_ref().map(PaymentType::write))
+        .push(Element::with("ReqdExctnDt", vec![execution]))
+        .push(batch.debtor.write("Dbtr"))
+        .push(batch.debtor_account.write("DbtrAcct"))
+        .push(batch.debtor_agent.write("DbtrAgt"))
+        .optional(batch.ultimate_debtor.as_ref().map(|party| party.write("UltmtDbtr")))
+        .optional_text("ChrgBr", batch.charge_bearer.map(ChargeBearer::code))
+        .extend(batch.transfers.iter().map(write_transfer))
+        .build()
+}
+
+fn write_transfer(transfer: &Transfer) -> Element {
+    let id = ElementBuilder::new("PmtId")
+        .optional_text("InstrId", transfer.instruction_id.as_ref())
+        .text("EndToEndId", &transfer.end_to_end_id)
+        .optional_text("UETR", transfer.uetr.as_ref())
+        .build();
+    ElementBuilder::new("CdtTrfTxInf")
+        .push(id)
+        .optional(transfer.payment_type.as_ref().map(PaymentType::write))
+        .push(ElementBuilder::new("Amt").money("InstdAmt", transfer.amount).build())
+        .optional_text("ChrgBr", transfer.charge_bearer.map(ChargeBearer::code))
+        .optional(transfer.ultimate_debtor.as_ref().map(|party| party.write("UltmtDbtr")))
+        .optional(transfer.intermediary.as_ref().map(|agent| agent.write("IntrmyAgt1")))
+        .optional(transfer.creditor_agent.as_ref().map(|agent| agent.write("CdtrAgt")))
+        .push(transfer.creditor.write("Cdtr"))
+        .push(transfer.creditor_account.write("CdtrAcct"))
+        .optional(transfer.ultimate_creditor.as_ref().map(|party| party.write("UltmtCdtr")))
+        .optional(transfer.purpose.as_ref().map(|purpose| purpose.write("Purp")))
+        .optional(write_remittance(&transfer.remittance))
+        .build()
+}

@@ -1,0 +1,357 @@
+//! `pain.002.001.10` and `pacs.002.001.10`: payment status reports.
+
+mod codec;
+mod schema;
+
+use schema::LINE_CHARS_MAX;
+
+use crate::messages::common::{CodeChoice, ElementBuilder};
+use crate::messages::date_time::IsoDateTime;
+use crate::messages::error::{MessageError, MessageErrors};
+use crate::messages::schema::Value;
+use crate::messages::xml::Element;
+use crate::messages::{pacs008, pain001};
+
+pub use codec::{read_pacs002, read_pain002};
+pub use schema::{BANK_SCHEMA, CUSTOMER_SCHEMA};
+
+/// Namespace of the customer status report.
+pub const CUSTOMER_NAMESPACE: &str = "urn:iso:std:iso:20022:tech:xsd:pain.002.001.10";
+/// Namespace of the FI-to-FI status report.
+pub const BANK_NAMESPACE: &str = "urn:iso:std:iso:20022:tech:xsd:pacs.002.001.10";
+/// Maximum reasons per transfer, which bounds the report's size.
+const REASONS_MAX: usize = 5;
+/// Placeholder for an identifier that could not be parsed.
+const UNKNOWN: &str = "NOTPROVIDED";
+
+/// Transaction or group status, from the ISO 20022 external code sets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Status {
+    /// `RCVD`: received, not yet validated.
+    Received,
+    /// `PDNG`: pending, for example on approval.
+    Pending,
+    /// `ACCP`: validated and accepted.
+    Accepted,
+    /// `ACSP`: accepted, settlement in process.
+    InProcess,
+    /// `ACSC`: settled on the debtor's account; final.
+    Settled,
+    /// `PART`: partially accepted group.
+    PartiallyAccepted,
+    /// `RJCT`: rejected; final.
+    Rejected,
+}
+
+impl Status {
+    /// All variants.
+    pub const ALL: [Self; 7] = [
+        Self::Received,
+        Self::Pending,
+        Self::Accepted,
+        Self::InProcess,
+        Self::Settled,
+        Self::PartiallyAccepted,
+        Self::Rejected,
+    ];
+
+    /// The code of the external code set.
+    pub fn code(self) -> &'static str {
+        match self {
+            Self::Received => "RCVD",
+            Self::Pending => "PDNG",
+            Self::Accepted => "ACCP",
+            Self::InProcess => "ACSP",
+            Self::Settled => "ACSC",
+            Self::PartiallyAccepted => "PART",
+            Self::Rejected => "RJCT",
+        }
+    }
+
+    fn read(parent: &Element, name: &str) -> Option<Self> {
+        let code = parent.text_at(&[name])?;
+        Self::ALL.into_iter().find(|status| status.code() == code)
+    }
+
+    /// Derives a group status: partially accepted if only some are rejected, otherwise the least advanced.
+    fn of_group(all: impl IntoIterator<Item = Self>) -> Option<Self> {
+        all.into_iter().reduce(|group, status| match (group, status) {
+            (a, b) if a == b => a,
+            (Self::PartiallyAccepted | Self::Rejected, _) | (_, Self::PartiallyAccepted | Self::Rejected) => {
+                Self::PartiallyAccepted
+            }
+            (a, b) => Self::ALL.into_iter().find(|s| *s == a || *s == b).unwrap_or(a),
+        })
+    }
+}
+
+/// Status reason information (`StsRsnInf`).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reason {
+    /// An `ExternalStatusReason1Code`, such as `AM04` for insufficient funds.
+    pub code: Option<CodeChoice>,
+    /// Additional information, at most 105 characters per line.
+    pub lines: Vec<String>,
+}
+
+impl Reason {
+    /// Creates a reason, splitting the text into lines.
+    pub fn new(code: impl Into<String>, text: &str) -> Self {
+        let letters: Vec<char> = text.chars().collect();
+        let lines = letters.chunks(LINE_CHARS_MAX).map(|line| line.iter().collect::<String>());
+        let lines = lines.filter(|line| !line.trim().is_empty()).collect();
+        Self { code: Some(CodeChoice::Code(code.into())), lines }
+    }
+
+    fn of(errors: &MessageErrors) -> Vec<Self> {
+        let reason = |violation: &MessageError| {
+            let text = format!(
+                "{} {}: {}; {}",
+                violation.path,
+                violation.code,
+                violation.detail,
+                violation.code.remedy()
+            );
+            Self::new(violation.code.reason(), &text)
+        };
+        errors.listed().iter().take(REASONS_MAX).map(reason).collect()
+    }
+
+    fn read(element: &Element) -> Result<Self, MessageError> {
+        Ok(Self {
+            code: element.child("Rsn").map(CodeChoice::read).transpose()?,
+            lines: element.children_named("AddtlInf").map(|line| line.text.clone()).collect(),
+        })
+    }
+
+    fn write(&self) -> Element {
+        ElementBuilder::new("StsRsnInf")
+            .optional(self.code.as_ref().map(|code| code.write("Rsn")))
+            .extend(self.lines.iter().map(|line| Element::leaf("AddtlInf", line)))
+            .build()
+    }
+}
+
+/// Processing result of a transfer.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Outcome {
+    /// Transaction status.
+    pub status: Status,
+    /// Reasons for a rejected or pending status.
+    pub reasons: Vec<Reason>,
+    /// Account servicer reference: the posting ID.
+    pub reference: Option<String>,
+    /// Acceptance time.
+    pub accepted: Option<IsoDateTime>,
+}
+
+impl Outcome {
+    /// Creates an outcome with only a status.
+    pub fn plain(status: Status) -> Self {
+        Self { status, reasons: Vec::new(), reference: None, accepted: None }
+    }
+
+    fn rejected(errors: &MessageErrors) -> Self {
+        Self { reasons: Reason::of(errors), ..Self::plain(Status::Rejected) }
+    }
+}
+
+/// Status of one transfer (`TxInfAndSts`).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct TransferStatus {
+    /// `OrgnlInstrId`.
+    pub instruction_id: Option<String>,
+    /// `OrgnlEndToEndId`.
+    pub end_to_end_id: Option<String>,
+    /// `OrgnlTxId`; between banks only.
+    pub transaction_id: Option<String>,
+    /// `OrgnlUETR`.
+    pub uetr: Option<String>,
+    /// Processing result.
+    pub outcome: Outcome,
+}
+
+/// Identifies the message that a report refers to.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct OriginalMessage {
+    /// Message ID.
+    pub message_id: String,
+    /// Message name, such as `pain.001.001.09`.
+    pub name: String,
+    /// Creation time.
+    pub created: Option<IsoDateTime>,
+    /// Number of transfers.
+    pub transfers: Option<u64>,
+}
+
+impl OriginalMessage {
+    /// Extracts header fields from a rejected message on a best-effort basis.
+    pub fn peek(bytes: &[u8], name: &str) -> Self {
+        let document = crate::messages::xml::parse(bytes).ok();
+        let header = document.as_ref().and_then(|document| document.root.children.first()?.child("GrpHdr"));
+        let valid = |element: &&str, kind: Value| kind.check(element).is_ok();
+        let at = |name: &str| header.and_then(|header| header.text_at(&[name]));
+        Self {
+            message_id: at("MsgId").filter(|id| valid(id, Value::Text(35))).unwrap_or(UNKNOWN).to_owned(),
+            name: name.to_owned(),
+            created: at("CreDtTm").and_then(|text| text.parse().ok()),
+            transfers: at("NbOfTxs").filter(|n| valid(n, Value::Count)).and_then(|n| n.parse().ok()),
+        }
+    }
+}
+
+/// Status of a payment instruction in a `pain.002`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InstructionStatus {
+    /// `OrgnlPmtInfId`.
+    pub id: String,
+    /// Aggregate status of the transfers.
+    pub status: Option<Status>,
+    /// Status reasons.
+    pub reasons: Vec<Reason>,
+    /// Transfer statuses; empty if the whole instruction was rejected.
+    pub transfers: Vec<TransferStatus>,
+}
+
+/// A payment status report: [`pain.002`](Report::write_pain002) or [`pacs.002`](Report::write_pacs002).
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Report {
+    /// Message ID, assigned by this bank.
+    pub message_id: String,
+    /// Creation time.
+    pub created: IsoDateTime,
+    /// The original message.
+    pub original: OriginalMessage,
+    /// Group status.
+    pub status: Option<Status>,
+    /// Group status reasons.
+    pub reasons: Vec<Reason>,
+    /// Instruction statuses (`pain.002` only).
+    pub instructions: Vec<InstructionStatus>,
+    /// Transfer statuses (`pacs.002` only).
+    pub transfers: Vec<TransferStatus>,
+}
+
+/// Group header of a status report.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct GroupHeader {
+    /// Message ID, at most 35 characters.
+    pub message_id: String,
+    /// Creation time.
+    pub created: IsoDateTime,
+}
+
+impl Report {
+    /// Builds the report for a message rejected as a whole.
+    pub fn rejection(header: GroupHeader, original: OriginalMessage, errors: &MessageErrors) -> Self {
+        Self {
+            message_id: header.message_id,
+            created: header.created,
+            original,
+            status: Some(Status::Rejected),
+            reasons: Reason::of(errors),
+            instructions: Vec::new(),
+            transfers: Vec::new(),
+        }
+    }
+
+    /// Builds a `pain.002`: valid transfers get their status from `outcome`, invalid ones are rejected.
+    pub fn to_customer(
+        header: GroupHeader,
+        message: &pain001::Initiation,
+        mut outcome: impl FnMut(&pain001::Instruction, &pain001::Transfer) -> Outcome,
+    ) -> Self {
+        let mut instructions = Vec::new();
+        for batch in &message.instructions {
+            let accepted = batch.transfers.iter().map(|transfer| TransferStatus {
+                instruction_id: transfer.instruction_id.clone(),
+                end_to_end_id: Some(transfer.end_to_end_id.clone()),
+                transaction_id: None,
+                uetr: transfer.uetr.clone(),
+                outcome: outcome(batch, transfer),
+            });
+            let accepted: Vec<_> = accepted.collect();
+            let rejected = batch.rejected.iter().map(|rejected| TransferStatus {
+                instruction_id: identifier(rejected.instruction_id.as_ref()),
+                end_to_end_id: identifier(rejected.end_to_end_id.as_ref()),
+                transaction_id: None,
+                uetr: None,
+                outcome: Outcome::rejected(&rejected.errors),
+            });
+            let transfers: Vec<_> = accepted.into_iter().chain(rejected).collect();
+            let status = Status::of_group(transfers.iter().map(|transfer| transfer.outcome.status));
+            instructions.push(InstructionStatus {
+                id: batch.id.clone(),
+                status,
+                reasons: Vec::new(),
+                transfers,
+            });
+        }
+        instructions.extend(message.rejected.iter().map(|rejected| InstructionStatus {
+            id: identifier(rejected.id.as_ref()).unwrap_or_else(|| UNKNOWN.into()),
+            status: Some(Status::Rejected),
+            reasons: Reason::of(&rejected.errors),
+            transfers: Vec::new(),
+        }));
+        let count = |batch: &pain001::Instruction| batch.transfers.len() + batch.rejected.len();
+        let rejected: usize = message.rejected.iter().map(|rejected| rejected.transfers).sum();
+        let transfers = message.instructions.iter().map(count).sum::<usize>() + rejected;
+        Self {
+            message_id: header.message_id,
+            created: header.created,
+            original: OriginalMessage {
+                message_id: message.message_id.clone(),
+                name: pain001::NAME.into(),
+                created: Some(message.created),
+                transfers: Some(transfers as u64),
+            },
+            status: Status::of_group(instructions.iter().filter_map(|instruction| instruction.status)),
+            reasons: Vec::new(),
+            instructions,
+            transfers: Vec::new(),
+        }
+    }
+
+    /// Builds a `pacs.002`: valid transfers get their status from `outcome`, invalid ones are rejected.
+    pub fn to_bank(
+        header: GroupHeader,
+        message: &pacs008::Transfers,
+        mut outcome: impl FnMut(&pacs008::Transfer) -> Outcome,
+    ) -> Self {
+        let accepted = message.transfers.iter().map(|transfer| TransferStatus {
+            instruction_id: transfer.instruction_id.clone(),
+            end_to_end_id: Some(transfer.end_to_end_id.clone()),
+            transaction_id: transfer.transaction_id.clone(),
+            uetr: transfer.uetr.clone(),
+            outcome: outcome(transfer),
+        });
+        let accepted: Vec<_> = accepted.collect();
+        let rejected = message.rejected.iter().map(|rejected| TransferStatus {
+            instruction_id: identifier(rejected.instruction_id.as_ref()),
+            end_to_end_id: identifier(rejected.end_to_end_id.as_ref()),
+            transaction_id: identifier(rejected.transaction_id.as_ref()),
+            uetr: None,
+            outcome: Outcome::rejected(&rejected.errors),
+        });
+        let transfers: Vec<_> = accepted.into_iter().chain(rejected).collect();
+        Self {
+            message_id: header.message_id,
+            created: header.created,
+            original: OriginalMessage {
+                message_id: message.message_id.clone(),
+                name: pacs008::NAME.into(),
+                created: Some(message.created),
+                transfers: Some(transfers.len() as u64),
+            },
+            status: Status::of_group(transfers.iter().map(|transfer| transfer.outcome.status)),
+            reasons: Vec::new(),
+            instructions: Vec::new(),
+            transfers,
+        }
+    }
+}
+
+/// Returns a rejected transfer's identifier if it is itself valid and can be echoed.
+fn identifier(id: Option<&String>) -> Option<String> {
+    id.filter(|id| Value::Text(35).check(id).is_ok()).cloned()
+}

@@ -1,0 +1,125 @@
+//! Schema definitions of `pain.002.001.10` and `pacs.002.001.10`.
+
+use crate::messages::common::{CODED, COUNT, DATE_TIME, ID, PARTY};
+use crate::messages::schema::{
+    Content, ElementDecl, Value, one, optional, text, unsupported, value, zero_or_more,
+};
+
+/// Schema of `pain.002`.
+pub const CUSTOMER_SCHEMA: ElementDecl = one(
+    "Document",
+    Content::Sequence(&[one(
+        "CstmrPmtStsRpt",
+        Content::Sequence(&[
+            one("GrpHdr", CUSTOMER_HEADER),
+            one("OrgnlGrpInfAndSts", ORIGINAL),
+            zero_or_more("OrgnlPmtInfAndSts", INSTRUCTION),
+            unsupported("SplmtryData"),
+        ]),
+    )]),
+);
+
+/// Schema of `pacs.002`.
+pub const BANK_SCHEMA: ElementDecl = one(
+    "Document",
+    Content::Sequence(&[one(
+        "FIToFIPmtStsRpt",
+        Content::Sequence(&[
+            one("GrpHdr", BANK_HEADER),
+            one("OrgnlGrpInfAndSts", ORIGINAL),
+            zero_or_more("TxInfAndSts", BANK_TRANSFER),
+            unsupported("SplmtryData"),
+        ]),
+    )]),
+);
+
+/// `GroupHeader86`.
+const CUSTOMER_HEADER: Content = Content::Sequence(&[
+    one("MsgId", ID),
+    one("CreDtTm", DATE_TIME),
+    optional("InitgPty", PARTY),
+    unsupported("FwdgAgt"),
+    unsupported("DbtrAgt"),
+    unsupported("CdtrAgt"),
+]);
+
+/// `GroupHeader91`.
+const BANK_HEADER: Content = Content::Sequence(&[
+    one("MsgId", ID),
+    one("CreDtTm", DATE_TIME),
+    unsupported("InstgAgt"),
+    unsupported("InstdAgt"),
+]);
+
+/// `OriginalGroupHeader17`.
+const ORIGINAL: Content = Content::Sequence(&[
+    one("OrgnlMsgId", ID),
+    one("OrgnlMsgNmId", ID),
+    optional("OrgnlCreDtTm", DATE_TIME),
+    optional("OrgnlNbOfTxs", COUNT),
+    unsupported("OrgnlCtrlSum"),
+    optional("GrpSts", STATUS),
+    zero_or_more("StsRsnInf", REASON),
+    unsupported("NbOfTxsPerSts"),
+]);
+
+/// `OriginalPaymentInstruction32`.
+const INSTRUCTION: Content = Content::Sequence(&[
+    one("OrgnlPmtInfId", ID),
+    optional("OrgnlNbOfTxs", COUNT),
+    unsupported("OrgnlCtrlSum"),
+    optional("PmtInfSts", STATUS),
+    zero_or_more("StsRsnInf", REASON),
+    unsupported("NbOfTxsPerSts"),
+    zero_or_more("TxInfAndSts", CUSTOMER_TRANSFER),
+]);
+
+/// `PaymentTransaction105`.
+const CUSTOMER_TRANSFER: Content = Content::Sequence(&[
+    optional("StsId", ID),
+    optional("OrgnlInstrId", ID),
+    optional("OrgnlEndToEndId", ID),
+    optional("OrgnlUETR", value(Value::Uetr)),
+    optional("TxSts", STATUS),
+    zero_or_more("StsRsnInf", REASON),
+    unsupported("ChrgsInf"),
+    unsupported("TrckrData"),
+    optional("AccptncDtTm", DATE_TIME),
+    optional("AcctSvcrRef", ID),
+    unsupported("ClrSysRef"),
+    unsupported("OrgnlTxRef"),
+    unsupported("SplmtryData"),
+]);
+
+/// `PaymentTransaction110`.
+const BANK_TRANSFER: Content = Content::Sequence(&[
+    optional("StsId", ID),
+    unsupported("OrgnlGrpInf"),
+    optional("OrgnlInstrId", ID),
+    optional("OrgnlEndToEndId", ID),
+    optional("OrgnlTxId", ID),
+    optional("OrgnlUETR", value(Value::Uetr)),
+    optional("TxSts", STATUS),
+    zero_or_more("StsRsnInf", REASON),
+    unsupported("ChrgsInf"),
+    optional("AccptncDtTm", DATE_TIME),
+    unsupported("FctvIntrBkSttlmDt"),
+    optional("AcctSvcrRef", ID),
+    unsupported("ClrSysRef"),
+    unsupported("InstgAgt"),
+    unsupported("InstdAgt"),
+    unsupported("OrgnlTxRef"),
+    unsupported("SplmtryData"),
+]);
+
+const STATUS: Content = value(Value::Code(&["RCVD", "PDNG", "ACCP", "ACSP", "ACSC", "PART", "RJCT"]));
+
+/// `StatusReasonInformation12`.
+const REASON: Content = Content::Sequence(&[
+    unsupported("Orgtr"),
+    optional("Rsn", CODED),
+    zero_or_more("AddtlInf", text(LINE_CHARS_MAX)),
+]);
+
+/// Maximum length of `AddtlInf`.
+pub(super) const LINE_CHARS_MAX: usize = 105;

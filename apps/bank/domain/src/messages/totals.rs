@@ -1,0 +1,153 @@
+//! Shared cross-element rules: counts, control sums, duplicate identifiers, and unidentified agents or
+//! parties.
+
+use std::collections::HashSet;
+
+use crate::messages::common::Agent;
+use crate::messages::error::{MessageError, MessageErrorCode, Scope, quote};
+use crate::messages::schema::Validation;
+use crate::messages::value::ExactDecimal;
+use crate::messages::xml::Element;
+
+/// Transfer count and control sum; the sum is `None` if an amount is malformed.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Totals {
+    count: usize,
+    sum: Option<ExactDecimal>,
+}
+
+impl Totals {
+    /// Empty totals.
+    pub(crate) const NONE: Self = Self { count: 0, sum: Some(ExactDecimal::ZERO) };
+
+    /// Sums the amounts at the given path. A control sum ignores currencies.
+    pub(crate) fn of<'a>(transfers: impl Iterator<Item = &'a Element>, amount: &[&str]) -> Self {
+        transfers.fold(Self::NONE, |totals, transfer| {
+            let amount = transfer.text_at(amount).and_then(ExactDecimal::parse);
+            totals.and(Self { count: 1, sum: amount })
+        })
+    }
+
+    /// Combines two totals.
+    pub(crate) fn and(self, other: Self) -> Self {
+        let sum = self.sum.zip(other.sum).and_then(|(a, b)| a.checked_add(b));
+        Self { count: self.count + other.count, sum }
+    }
+
+    /// Checks a header's `NbOfTxs` and `CtrlSum`.
+    pub(crate) fn check(self, header: &Element, path: &str, scope: Scope, validation: &mut Validation) {
+        if let Some(declared) = header.text_at(&["NbOfTxs"]).and_then(|text| text.parse::<u64>().ok())
+            && declared != self.count as u64
+        {
+            let detail = format!("declared {declared} transfers, found {}", self.count);
+            validation.push(MessageError {
+                path: format!("{path}/NbOfTxs"),
+                code: MessageErrorCode::CountMismatch,
+                detail,
+                scope,
+            });
+        }
+        if let Some(declared) = header.text_at(&["CtrlSum"]).and_then(ExactDecimal::parse)
+            && self.sum != Some(declared)
+        {
+            let detail = match self.sum {
+                Some(sum) => format!("the control sum is {declared}, the amounts add up to {sum}"),
+                None => "cannot verify the control sum: an amount is malformed".into(),
+            };
+            validation.push(MessageError {
+                path: format!("{path}/CtrlSum"),
+                code: MessageErrorCode::SumMismatch,
+                detail,
+                scope,
+            });
+        }
+    }
+}
+
+/// Computes the optional control sum; `None` if it exceeds the schema's 18 digits.
+pub(crate) fn sum(amounts: &[ExactDecimal]) -> Option<ExactDecimal> {
+    let sum = amounts.iter().try_fold(ExactDecimal::ZERO, |sum, amount| sum.checked_add(*amount))?;
+    sum.is_decimal_number().then_some(sum)
+}
+
+/// ISO 20022 placeholder for a missing end-to-end ID; exempt from uniqueness.
+const NOT_PROVIDED: &str = "NOTPROVIDED";
+
+/// Identifiers seen so far in a message, by element.
+#[derive(Debug)]
+pub(crate) struct SeenIds<'a> {
+    /// `PmtId` children that must be unique within the message.
+    unique: &'static [&'static str],
+    ids: HashSet<(&'static str, &'a str)>,
+}
+
+impl<'a> SeenIds<'a> {
+    /// Creates an empty set for the given `PmtId` children.
+    pub(crate) fn new(unique: &'static [&'static str]) -> Self {
+        Self { unique, ids: HashSet::new() }
+    }
+
+    /// Records a transfer's identifiers. Only the later duplicate is rejected.
+    pub(crate) fn check(
+        &mut self,
+        transfer: &'a Element,
+        path: &str,
+        scope: Scope,
+        validation: &mut Validation,
+    ) {
+        for &name in self.unique {
+            let Some(id) = transfer.text_at(&["PmtId", name]) else { continue };
+            if id != NOT_PROVIDED && !self.ids.insert((name, id)) {
+                validation.push(MessageError {
+                    path: format!("{path}/PmtId/{name}"),
+                    code: MessageErrorCode::IdentifierDuplicate,
+                    detail: format!("duplicate identifier {}", quote(id)),
+                    scope,
+                });
+            }
+        }
+    }
+}
+
+/// Requires each agent to be identified, and any CNAPS code to be well-formed.
+pub(crate) fn validate_agents(
+    parent: &Element,
+    names: &[&str],
+    path: &str,
+    scope: Scope,
+    validation: &mut Validation,
+) {
+    for name in names {
+        let Some(Ok(agent)) = parent.child(name).map(Agent::read) else { continue };
+        let path = format!("{path}/{name}/FinInstnId");
+        if agent.is_anonymous() {
+            let detail = "the agent has no identifier or name".into();
+            validation.push(MessageError { path, code: MessageErrorCode::AgentIdentifier, detail, scope });
+        } else if agent.has_malformed_cnaps() {
+            let detail = "a CNAPS code must have 12 digits".into();
+            let path = format!("{path}/ClrSysMmbId/MmbId");
+            validation.push(MessageError { path, code: MessageErrorCode::AgentIdentifier, detail, scope });
+        }
+    }
+}
+
+/// Requires a debtor or creditor to have a name.
+pub(crate) fn validate_party_name(
+    parent: &Element,
+    name: &str,
+    path: &str,
+    scope: Scope,
+    validation: &mut Validation,
+) {
+    if let Some(party) = parent.child(name)
+        && party.child("Nm").is_none()
+    {
+        let detail = "the party name is required".into();
+        validation.push(MessageError {
+            path: format!("{path}/{name}/Nm"),
+            code: MessageErrorCode::ElementMissing,
+            detail,
+            scope,
+        });
+    }
+}

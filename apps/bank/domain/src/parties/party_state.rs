@@ -1,0 +1,103 @@
+//! Customer states, their transitions and the operations that each permits.
+
+use serde::{Deserialize, Serialize};
+
+use super::state::AccountAction;
+
+/// A party's state.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PartyState {
+    /// Known, not yet verified.
+    Pending,
+    /// Verified.
+    Active,
+    /// KYC expired or under investigation; debits are blocked.
+    Suspended,
+    /// Deceased or dissolved.
+    Ended,
+    /// The customer relationship has ended.
+    Closed,
+}
+
+/// An action on behalf of a party.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum PartyAction {
+    /// A new account or product.
+    Open,
+    /// An action on one of the party's accounts.
+    Account(AccountAction),
+    /// New documents, address, relations.
+    Amend,
+}
+
+/// A party lifecycle transition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum PartyTransition {
+    /// Documents and relations are complete.
+    Verify,
+    /// Suspends the party, or changes the suspension reason.
+    Suspend,
+    /// Lifts the suspension.
+    Resume,
+    /// Death or dissolution.
+    End,
+    /// The last account is closed.
+    Close,
+}
+
+impl PartyState {
+    /// All variants.
+    pub const ALL: [Self; 5] = [Self::Pending, Self::Active, Self::Suspended, Self::Ended, Self::Closed];
+
+    /// Name used in the documentation table.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Pending => "pending",
+            Self::Active => "active",
+            Self::Suspended => "suspended",
+            Self::Ended => "ended",
+            Self::Closed => "closed",
+        }
+    }
+
+    /// True if this state permits the action. Account states are checked separately.
+    pub fn permits(self, action: PartyAction) -> bool {
+        match (self, action) {
+            (Self::Active, _) | (Self::Pending | Self::Suspended, PartyAction::Amend) => true,
+            (Self::Suspended, PartyAction::Account(action)) => {
+                matches!(
+                    action,
+                    AccountAction::Credit
+                        | AccountAction::Interest
+                        | AccountAction::ReversalOut
+                        | AccountAction::ReversalIn
+                )
+            }
+            (Self::Ended, PartyAction::Account(action)) => {
+                matches!(
+                    action,
+                    AccountAction::Interest
+                        | AccountAction::ReversalOut
+                        | AccountAction::ReversalIn
+                        | AccountAction::Closing
+                )
+            }
+            _ => false,
+        }
+    }
+
+    /// Returns the next state; `None` if the transition is invalid.
+    pub fn transition(self, step: PartyTransition) -> Option<Self> {
+        match (self, step) {
+            (Self::Pending, PartyTransition::Verify) | (Self::Suspended, PartyTransition::Resume) => {
+                Some(Self::Active)
+            }
+            (Self::Active | Self::Suspended, PartyTransition::Suspend) => Some(Self::Suspended),
+            (Self::Active | Self::Suspended, PartyTransition::End) => Some(Self::Ended),
+            (Self::Pending | Self::Active | Self::Ended, PartyTransition::Close) => Some(Self::Closed),
+            _ => None,
+        }
+    }
+}

@@ -1,0 +1,225 @@
+//! Relationships between parties and their validation.
+//!
+//! Sources: Civil Code of China, articles 17 to 39 (capacity, guardians) and 61 (legal representative); PBC
+//! and State Administration for Market Regulation, order No. 3 of 2024 (beneficial owners).
+
+use jiff::civil::Date;
+
+use crate::parties::party::{Party, PartyId, PartyKind};
+
+/// Beneficial ownership threshold in basis points: 25 %.
+pub const BENEFICIAL_SHARE_MIN: u16 = 2_500;
+/// 100 % in basis points.
+const FULL_OWNERSHIP_BP: u32 = 10_000;
+/// Maximum relationships per party.
+pub const RELATIONS_MAX: usize = 200;
+
+/// Relationship type.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RelationKind {
+    /// Acts for a company by law; one at a time.
+    LegalRepresentative,
+    /// May operate the accounts of a company or an adult.
+    AuthorisedSignatory,
+    /// Ultimately owns or controls a company.
+    BeneficialOwner {
+        /// Share in basis points; 0 for control by other means.
+        share_bp: u16,
+    },
+    /// Acts for a minor or legally incapable person.
+    Guardian,
+}
+
+/// A role that `holder` has for `subject`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Relation {
+    /// Relationship type.
+    pub kind: RelationKind,
+    /// The party that has the role.
+    pub holder: PartyId,
+    /// The party that is represented or owned.
+    pub subject: PartyId,
+    /// First day.
+    pub from: Date,
+    /// Last day, if there is one.
+    pub until: Option<Date>,
+}
+
+impl Relation {
+    /// True if the relationship is effective on `day`.
+    pub fn is_effective_on(&self, day: Date) -> bool {
+        self.from <= day && self.until.is_none_or(|until| day <= until)
+    }
+
+    /// True if the effective periods overlap.
+    fn overlaps(&self, other: &Self) -> bool {
+        self.until.is_none_or(|until| other.from <= until)
+            && other.until.is_none_or(|until| self.from <= until)
+    }
+}
+
+/// Relationship validation errors.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum RelationError {
+    /// The supplied parties differ from the relationship's.
+    #[error("the parties do not match the relationship")]
+    PartyMismatch,
+    /// Holder and subject are the same party.
+    #[error("a party cannot be related to itself")]
+    SelfRelation,
+    /// Inverted effective period.
+    #[error("the end date precedes the start date")]
+    InvalidPeriod,
+    /// The holder must be a person.
+    #[error("the holder must be an individual")]
+    NotAPerson,
+    /// The holder lacks legal capacity.
+    #[error("the holder must be an adult with legal capacity")]
+    NotCapable,
+    /// The subject must be a company.
+    #[error("this relationship only applies to companies")]
+    NotACompany,
+    /// The subject needs no guardian.
+    #[error("only a minor or legally incapable person can have a guardian")]
+    NotAWard,
+    /// A ward cannot appoint a signatory.
+    #[error("a person without legal capacity cannot appoint a signatory; use a guardian")]
+    GrantorNotCapable,
+    /// A conflicting relationship overlaps.
+    #[error("an overlapping relationship exists; end it first")]
+    Overlap,
+    /// Ownership shares exceed 100 %.
+    #[error("ownership shares exceed 100%")]
+    SharesExceedTotal,
+    /// The share is below the beneficial ownership threshold.
+    #[error("a beneficial owner's share must be at least 25%; use 0 for control by other means")]
+    ShareTooSmall,
+    /// Too many relationships.
+    #[error("a party has at most {RELATIONS_MAX} relations")]
+    TooMany,
+}
+
+/// Validates a new relationship against the subject's `existing` ones. Capacity is assessed on its start
+/// date.
+pub fn validate_relation(
+    relation: &Relation,
+    holder: &Party,
+    subject: &Party,
+    existing: &[Relation],
+) -> Result<(), RelationError> {
+    use RelationError as Error;
+    if *holder.id() != relation.holder || *subject.id() != relation.subject {
+        return Err(Error::PartyMismatch);
+    }
+    if relation.holder == relation.subject {
+        return Err(Error::SelfRelation);
+    }
+    if relation.until.is_some_and(|until| until < relation.from) {
+        return Err(Error::InvalidPeriod);
+    }
+    if existing.len() >= RELATIONS_MAX {
+        return Err(Error::TooMany);
+    }
+    let is_person = matches!(holder.kind(), PartyKind::Person { .. });
+    let of_company = matches!(subject.kind(), PartyKind::Company);
+    if !is_person {
+        return Err(Error::NotAPerson);
+    }
+    // Minors can inherit shares, so only beneficial owners need no legal capacity.
+    let needs_capacity = !matches!(relation.kind, RelationKind::BeneficialOwner { .. });
+    if needs_capacity && !holder.has_legal_capacity(relation.from) {
+        return Err(Error::NotCapable);
+    }
+    match relation.kind {
+        RelationKind::LegalRepresentative | RelationKind::BeneficialOwner { .. } if !of_company => {
+            return Err(Error::NotACompany);
+        }
+        RelationKind::AuthorisedSignatory if !of_company && !subject.has_legal_capacity(relation.from) => {
+            return Err(Error::GrantorNotCapable);
+        }
+        RelationKind::Guardian if of_company || subject.has_legal_capacity(relation.from) => {
+            return Err(Error::NotAWard);
+        }
+        RelationKind::BeneficialOwner { share_bp } if share_bp != 0 && share_bp < BENEFICIAL_SHARE_MIN => {
+            return Err(Error::ShareTooSmall);
+        }
+        _ => {}
+    }
+    check_conflicts(relation, existing)
+}
+
+fn check_conflicts(relation: &Relation, existing: &[Relation]) -> Result<(), RelationError> {
+    let overlapping =
+        existing.iter().filter(|other| other.subject == relation.subject && other.overlaps(relation));
+    let mut shares = 0_u32;
+    for other in overlapping {
+        match (other.kind, relation.kind) {
+            (RelationKind::LegalRepresentative, RelationKind::LegalRepresentative) => {
+                return Err(RelationError::Overlap);
+            }
+            (RelationKind::BeneficialOwner { share_bp }, RelationKind::BeneficialOwner { .. }) => {
+                if other.holder == relation.holder {
+                    return Err(RelationError::Overlap);
+                }
+                shares += u32::from(share_bp);
+            }
+            (RelationKind::AuthorisedSignatory, RelationKind::AuthorisedSignatory)
+            | (RelationKind::Guardian, RelationKind::Guardian)
+                if other.holder == relation.holder =>
+            {
+                return Err(RelationError::Overlap);
+            }
+            _ => {}
+        }
+    }
+    match relation.kind {
+        RelationKind::BeneficialOwner { share_bp } if shares + u32::from(share_bp) > FULL_OWNERSHIP_BP => {
+            Err(RelationError::SharesExceedTotal)
+        }
+        _ => Ok(()),
+    }
+}
+
+/// An unmet KYC requirement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum KycGap {
+    /// No valid document.
+    #[error("no valid identity document")]
+    Document,
+    /// A company without legal representative.
+    #[error("the company has no legal representative")]
+    LegalRepresentative,
+    /// A company without beneficial owner.
+    #[error("the company has no beneficial owner")]
+    BeneficialOwner,
+    /// A ward without guardian.
+    #[error("the person lacks legal capacity and has no guardian")]
+    Guardian,
+}
+
+/// Returns the unmet KYC requirements; empty if the party can be activated.
+pub fn kyc_gaps(party: &Party, relations: &[Relation], day: Date) -> Vec<KycGap> {
+    let has = |expected: fn(RelationKind) -> bool| {
+        relations.iter().any(|r| r.subject == *party.id() && r.is_effective_on(day) && expected(r.kind))
+    };
+    let mut missing = Vec::new();
+    if !party.has_valid_document(day) {
+        missing.push(KycGap::Document);
+    }
+    match party.kind() {
+        PartyKind::Company => {
+            if !has(|kind| kind == RelationKind::LegalRepresentative) {
+                missing.push(KycGap::LegalRepresentative);
+            }
+            if !has(|kind| matches!(kind, RelationKind::BeneficialOwner { .. })) {
+                missing.push(KycGap::BeneficialOwner);
+            }
+        }
+        PartyKind::Person { .. } => {
+            if !party.has_legal_capacity(day) && !has(|kind| kind == RelationKind::Guardian) {
+                missing.push(KycGap::Guardian);
+            }
+        }
+    }
+    missing
+}

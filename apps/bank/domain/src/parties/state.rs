@@ -1,0 +1,443 @@
+//! The account lifecycle, account blocks, and the actions each state permits.
+//!
+//! Blocks are independent of the lifecycle: an action needs the lifecycle's permission and no opposing block.
+//! Tests check the tables in `docs/concepts/banking/customers.md` against this module.
+//!
+//! Sources: PBC order No. 5 of 2003, article 56 (dormancy); PBC notice No. 1 of 2002 (freezes); Supreme
+//! People's Court interpretation of the Civil Procedure Law, article 485 (one-year freeze limit).
+
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+
+use crate::money::{Money, MoneyError};
+use crate::parties::party::NAME_CHARS_MAX;
+
+/// Maximum concurrent blocks per account.
+pub const BLOCKS_MAX: usize = 20;
+/// Maximum duration of a legal freeze, unless renewed.
+pub const FREEZE_DAYS_MAX: i32 = 366;
+/// Days of inactivity after which a corporate account becomes dormant.
+pub const DORMANT_AFTER_DAYS: i32 = 365;
+
+/// An action on an account.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AccountAction {
+    /// Customer debit.
+    Debit,
+    /// Credit.
+    Credit,
+    /// Credit or debit interest.
+    Interest,
+    /// Fee debit.
+    Fee,
+    /// Reversal of a credit.
+    ReversalOut,
+    /// Reversal of a debit.
+    ReversalIn,
+    /// Closure and payout of the balance.
+    Closing,
+}
+
+impl AccountAction {
+    /// All variants, in documentation table order.
+    pub const ALL: [Self; 7] = [
+        Self::Debit,
+        Self::Credit,
+        Self::Interest,
+        Self::Fee,
+        Self::ReversalOut,
+        Self::ReversalIn,
+        Self::Closing,
+    ];
+
+    /// Name used in the documentation table.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Debit => "debit",
+            Self::Credit => "credit",
+            Self::Interest => "interest",
+            Self::Fee => "fee",
+            Self::ReversalOut => "reversal out",
+            Self::ReversalIn => "reversal in",
+            Self::Closing => "closing",
+        }
+    }
+}
+
+/// Lifecycle state of an account.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Lifecycle {
+    /// Awaiting document review.
+    Pending,
+    /// In use.
+    Active,
+    /// Inactive. Accepts credits; debits require reactivation.
+    Dormant,
+    /// Closure requested. Interest and fees are settled before the payout.
+    Closing,
+    /// Permanently closed.
+    Closed,
+}
+
+impl Lifecycle {
+    /// All variants.
+    pub const ALL: [Self; 5] = [Self::Pending, Self::Active, Self::Dormant, Self::Closing, Self::Closed];
+
+    /// Name used in the documentation table.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Pending => "pending",
+            Self::Active => "active",
+            Self::Dormant => "dormant",
+            Self::Closing => "closing",
+            Self::Closed => "closed",
+        }
+    }
+
+    /// True if this state permits the action, ignoring blocks.
+    pub fn permits(self, action: AccountAction) -> bool {
+        match self {
+            Self::Pending => matches!(action, AccountAction::Closing),
+            Self::Active => true,
+            Self::Dormant => {
+                matches!(
+                    action,
+                    AccountAction::Credit
+                        | AccountAction::Interest
+                        | AccountAction::ReversalOut
+                        | AccountAction::ReversalIn
+                        | AccountAction::Closing
+                )
+            }
+            Self::Closing => {
+                matches!(
+                    action,
+                    AccountAction::Interest
+                        | AccountAction::Fee
+                        | AccountAction::ReversalOut
+                        | AccountAction::ReversalIn
+                        | AccountAction::Closing
+                )
+            }
+            Self::Closed => false,
+        }
+    }
+}
+
+/// An account lifecycle transition.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum LifecycleTransition {
+    /// Activates the account after document review.
+    Release,
+    /// Marks an inactive account dormant.
+    FallDormant,
+    /// Reactivates a dormant account.
+    Revive,
+    /// Requests closure.
+    GiveNotice,
+    /// Cancels the closure request.
+    WithdrawNotice,
+    /// Closes an account with zero balance and no pending items.
+    Close,
+}
+
+impl LifecycleTransition {
+    /// All variants.
+    pub const ALL: [Self; 6] =
+        [Self::Release, Self::FallDormant, Self::Revive, Self::GiveNotice, Self::WithdrawNotice, Self::Close];
+
+    /// Name used in the documentation table.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Release => "release",
+            Self::FallDormant => "fall dormant",
+            Self::Revive => "revive",
+            Self::GiveNotice => "give notice",
+            Self::WithdrawNotice => "withdraw notice",
+            Self::Close => "close",
+        }
+    }
+}
+
+/// The transactions that a block prevents.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BlockScope {
+    /// Debits, optionally limited to a frozen amount.
+    Debits,
+    /// Credits.
+    Credits,
+    /// Both.
+    All,
+}
+
+impl BlockScope {
+    /// All variants.
+    pub const ALL: [Self; 3] = [Self::Debits, Self::Credits, Self::All];
+
+    /// Name used in the documentation table.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Debits => "blocked for debits",
+            Self::Credits => "blocked for credits",
+            Self::All => "blocked for all",
+        }
+    }
+
+    /// True if the block prevents the action. Interest is never blocked.
+    pub fn forbids(self, action: AccountAction) -> bool {
+        match action {
+            AccountAction::Interest => false,
+            // Any block prevents closure.
+            AccountAction::Closing => true,
+            AccountAction::Debit | AccountAction::Fee | AccountAction::ReversalOut => {
+                matches!(self, Self::Debits | Self::All)
+            }
+            AccountAction::Credit | AccountAction::ReversalIn => matches!(self, Self::Credits | Self::All),
+        }
+    }
+}
+
+/// Originator of a block, who alone may lift it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BlockReason {
+    /// A court, prosecutor, police or tax authority.
+    Authority,
+    /// The bank, on suspicious activity or expired documents.
+    Bank,
+    /// The customer, after losing a card or passbook.
+    Customer,
+}
+
+/// An account block.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Block {
+    /// ID, unique per account.
+    pub id: u32,
+    /// Blocked transactions.
+    pub scope: BlockScope,
+    /// Originator.
+    pub reason: BlockReason,
+    /// Supporting order or note, 1 to 140 characters.
+    pub note: String,
+    /// Frozen amount; `None` freezes the whole balance. Only for [`BlockScope::Debits`].
+    pub amount: Option<Money>,
+    /// First day.
+    pub from: Date,
+    /// Last day; an authority's block always has one.
+    pub until: Option<Date>,
+}
+
+impl Block {
+    /// True if the block is effective on `day`.
+    pub fn is_effective_on(&self, day: Date) -> bool {
+        self.from <= day && self.until.is_none_or(|until| day <= until)
+    }
+}
+
+/// An operation that the account's state does not allow.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum StateError {
+    /// The lifecycle state does not permit the action.
+    #[error("the account is {}: {} is not allowed", .0.name(), .1.name())]
+    NotPermitted(Lifecycle, AccountAction),
+    /// A block prevents the action.
+    #[error("the account is {} by block {id}: {} is not allowed", scope.name(), action.name())]
+    Blocked {
+        /// Block ID.
+        id: u32,
+        /// Blocked transactions.
+        scope: BlockScope,
+        /// Attempted action.
+        action: AccountAction,
+    },
+    /// The debit would use frozen funds.
+    #[error("{0} of the balance is frozen by blocks")]
+    FundsFrozen(Money),
+    /// Invalid lifecycle transition.
+    #[error("the account is {}: transition '{}' is not allowed", .0.name(), .1.name())]
+    InvalidTransition(Lifecycle, LifecycleTransition),
+    /// Closure requires a zero balance.
+    #[error("the account still has {0}: settle it first")]
+    NonZeroBalance(Money),
+    /// Holds or in-flight transfers remain.
+    #[error("the account has pending items; retry after they complete")]
+    PendingItems,
+    /// An effective block prevents closure.
+    #[error("block {0} prevents closure")]
+    StillBlocked(u32),
+    /// The block request is invalid.
+    #[error("{0}")]
+    InvalidBlock(&'static str),
+    /// No such block.
+    #[error("block {0} was not found")]
+    BlockNotFound(u32),
+    /// Currency mismatch or overflow.
+    #[error(transparent)]
+    Money(#[from] MoneyError),
+}
+
+/// Balance and pending items, checked at closure.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct AccountPosition {
+    /// The balance.
+    pub balance: Money,
+    /// True if holds, unsettled interest or transfers in transit are left.
+    pub has_pending_items: bool,
+}
+
+/// An account's lifecycle state and blocks.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AccountState {
+    lifecycle: Lifecycle,
+    blocks: Vec<Block>,
+}
+
+impl AccountState {
+    /// Creates the state of a new account.
+    pub fn opened() -> Self {
+        Self { lifecycle: Lifecycle::Pending, blocks: Vec::new() }
+    }
+
+    /// Restores a stored state.
+    pub fn from_parts(lifecycle: Lifecycle, blocks: Vec<Block>) -> Self {
+        Self { lifecycle, blocks }
+    }
+
+    /// The lifecycle state.
+    pub fn lifecycle(&self) -> Lifecycle {
+        self.lifecycle
+    }
+
+    /// All blocks, including expired ones.
+    pub fn blocks(&self) -> &[Block] {
+        &self.blocks
+    }
+
+    /// Checks that the action is permitted on `day` and returns the frozen amount, if any.
+    pub fn permits(&self, action: AccountAction, day: Date) -> Result<Option<Money>, StateError> {
+        if !self.lifecycle.permits(action) {
+            return Err(StateError::NotPermitted(self.lifecycle, action));
+        }
+        let mut frozen: Option<Money> = None;
+        for block in
+            self.blocks.iter().filter(|block| block.is_effective_on(day) && block.scope.forbids(action))
+        {
+            match block.amount {
+                Some(amount) if action != AccountAction::Closing => {
+                    // Freezes are cumulative.
+                    frozen = Some(match frozen {
+                        Some(frozen) => frozen.checked_add(amount)?,
+                        None => amount,
+                    });
+                }
+                _ => return Err(StateError::Blocked { id: block.id, scope: block.scope, action }),
+            }
+        }
+        Ok(frozen)
+    }
+
+    /// Checks that debiting `amount` from `balance` is permitted and leaves frozen funds intact.
+    pub fn permits_debit(
+        &self,
+        action: AccountAction,
+        amount: Money,
+        balance: Money,
+        day: Date,
+    ) -> Result<(), StateError> {
+        let Some(frozen) = self.permits(action, day)? else { return Ok(()) };
+        if balance.checked_sub(amount)?.checked_sub(frozen)?.minor < 0 {
+            return Err(StateError::FundsFrozen(frozen));
+        }
+        Ok(())
+    }
+
+    /// Applies a lifecycle transition.
+    pub fn transition(
+        &mut self,
+        step: LifecycleTransition,
+        position: AccountPosition,
+        day: Date,
+    ) -> Result<(), StateError> {
+        let next = match (self.lifecycle, step) {
+            (Lifecycle::Pending, LifecycleTransition::Release)
+            | (Lifecycle::Dormant, LifecycleTransition::Revive)
+            | (Lifecycle::Closing, LifecycleTransition::WithdrawNotice) => Lifecycle::Active,
+            (Lifecycle::Active, LifecycleTransition::FallDormant) => Lifecycle::Dormant,
+            (Lifecycle::Active | Lifecycle::Dormant, LifecycleTransition::GiveNotice) => Lifecycle::Closing,
+            (Lifecycle::Pending | Lifecycle::Closing, LifecycleTransition::Close) => Lifecycle::Closed,
+            (lifecycle, step) => return Err(StateError::InvalidTransition(lifecycle, step)),
+        };
+        if next == Lifecycle::Closed {
+            if let Some(block) = self.blocks.iter().find(|block| block.is_effective_on(day)) {
+                return Err(StateError::StillBlocked(block.id));
+            }
+            if position.balance.minor != 0 {
+                return Err(StateError::NonZeroBalance(position.balance));
+            }
+            if position.has_pending_items {
+                return Err(StateError::PendingItems);
+            }
+        }
+        self.lifecycle = next;
+        Ok(())
+    }
+
+    /// Validates and places a block.
+    pub fn block(&mut self, block: Block) -> Result<(), StateError> {
+        let invalid = |reason| Err(StateError::InvalidBlock(reason));
+        if self.lifecycle == Lifecycle::Closed {
+            return invalid("a closed account cannot be blocked");
+        }
+        if self.blocks.iter().any(|other| other.id == block.id) {
+            return invalid("duplicate block ID");
+        }
+        if self.blocks.len() >= BLOCKS_MAX {
+            return invalid("the account has the maximum number of blocks");
+        }
+        let note = block.note.trim();
+        if note.is_empty() || note.chars().count() > NAME_CHARS_MAX {
+            return invalid("the block note must have 1 to 140 characters");
+        }
+        if block.amount.is_some() && block.scope != BlockScope::Debits {
+            return invalid("only a debit block can have an amount");
+        }
+        if block.amount.is_some_and(|amount| amount.minor <= 0) {
+            return invalid("the block amount must be positive");
+        }
+        match block.until {
+            Some(until) if until < block.from => {
+                return invalid("the block's end date precedes its start date");
+            }
+            Some(until)
+                if block.reason == BlockReason::Authority
+                    && (until - block.from).get_days() >= FREEZE_DAYS_MAX =>
+            {
+                return invalid("a legal freeze cannot exceed one year; renew it instead");
+            }
+            None if block.reason == BlockReason::Authority => {
+                return invalid("a legal freeze requires an end date");
+            }
+            _ => {}
+        }
+        self.blocks.push(block);
+        Ok(())
+    }
+
+    /// Lifts a block. Fails unless `by` is its originator.
+    pub fn lift(&mut self, id: u32, by: BlockReason) -> Result<Block, StateError> {
+        let at = self.blocks.iter().position(|block| block.id == id).ok_or(StateError::BlockNotFound(id))?;
+        if self.blocks[at].reason != by {
+            return Err(StateError::InvalidBlock("only the originator can lift a block"));
+        }
+        Ok(self.blocks.remove(at))
+    }
+
+    /// True if an active account has been inactive long enough to become dormant.
+    pub fn is_idle(&self, last_movement: Date, day: Date) -> bool {
+        self.lifecycle == Lifecycle::Active && (day - last_movement).get_days() >= DORMANT_AFTER_DAYS
+    }
+}

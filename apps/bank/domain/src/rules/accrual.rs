@@ -1,0 +1,222 @@
+//! Per-account interest accrual between two settlements.
+//!
+//! Advancing day by day or over any span with a constant balance gives exactly the same result.
+
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+
+use crate::money::{Currency, Money};
+use crate::rules::calendar::tomorrow;
+use crate::rules::interest::percentage_of;
+use crate::rules::terms::{Fixing, Quotes, Remainder};
+use crate::rules::{Interest, RuleError};
+
+/// Accrued, unsettled interest of one account.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Accrual {
+    currency: Currency,
+    /// First day of the period.
+    from: Date,
+    /// First day that is not accrued.
+    until: Date,
+    /// Interest for days with a known rate, plus the remainder carried from the previous period.
+    exact: Interest,
+    /// Accumulated balance (minor units × days) per tier, priced at the settlement day's rate.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    minor_days: Vec<i128>,
+    /// Rounded interest already posted for this period.
+    booked_minor: i64,
+}
+
+/// Storage representation of an [`Accrual`]. Excludes the amount posted by [`Accrual::book`].
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AccrualParts {
+    /// First day of the period.
+    pub from: Date,
+    /// First day that is not accrued.
+    pub until: Date,
+    /// Interest for days with a known rate, plus the carried remainder.
+    pub exact: Interest,
+    /// Accumulated balance (minor units × days) per tier that awaits the settlement day's rate.
+    pub minor_days: Vec<i128>,
+}
+
+/// Result of an interest settlement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SettledInterest {
+    /// First day of the period.
+    pub from: Date,
+    /// End of the period, exclusive.
+    pub until: Date,
+    /// Interest of the period.
+    pub interest: Money,
+    /// Withholding tax.
+    pub tax: Money,
+    /// Interest net of tax. Negative under a negative rate.
+    pub net: Money,
+    /// Interest not yet posted through [`Accrual::book`].
+    pub unbooked: Money,
+}
+
+impl Accrual {
+    /// Starts an empty accrual; `on` is the first interest-bearing day.
+    pub fn start(on: Date, currency: Currency) -> Self {
+        Self { currency, from: on, until: on, exact: Interest::ZERO, minor_days: Vec::new(), booked_minor: 0 }
+    }
+
+    /// Restores an accrual from storage.
+    pub fn from_parts(parts: AccrualParts, currency: Currency) -> Self {
+        let AccrualParts { from, until, exact, minor_days } = parts;
+        Self { currency, from, until, exact, minor_days, booked_minor: 0 }
+    }
+
+    /// Returns the storage representation.
+    pub fn parts(&self) -> AccrualParts {
+        let Self { from, until, exact, .. } = *self;
+        AccrualParts { from, until, exact, minor_days: self.minor_days.clone() }
+    }
+
+    /// Currency.
+    pub fn currency(&self) -> Currency {
+        self.currency
+    }
+
+    /// The first day of the period.
+    pub fn from(&self) -> Date {
+        self.from
+    }
+
+    /// The first day that is not accrued.
+    pub fn until(&self) -> Date {
+        self.until
+    }
+
+    /// Accrues up to `to` (exclusive), with `balance` as the closing balance of each day.
+    pub fn advance(&mut self, to: Date, balance: Money, quotes: &Quotes<'_>) -> Result<(), RuleError> {
+        if to < self.until {
+            return Err(RuleError::InvalidDateRange { from: self.until, to });
+        }
+        quotes.check(to)?;
+        // Work on a copy so that an error leaves `self` unchanged.
+        let mut next = self.clone();
+        let bearing = quotes.terms.bearing.of(Money::zero(self.currency).checked_add(balance)?);
+        match quotes.terms.fixing {
+            Fixing::SettlementDay if bearing >= 0 => next.accumulate_balance(to, bearing, quotes)?,
+            _ => {
+                for change in quotes.changes(self.until, to) {
+                    next.accrue_segment(change, bearing, quotes)?;
+                }
+                next.accrue_segment(to, bearing, quotes)?;
+            }
+        }
+        *self = next;
+        Ok(())
+    }
+
+    /// Accrues credit or overdraft interest up to `to` at the rate of the span's first day.
+    fn accrue_segment(&mut self, to: Date, bearing: i64, quotes: &Quotes<'_>) -> Result<(), RuleError> {
+        let terms = quotes.terms;
+        let days = terms.day_count.days_within(self.from, self.until, to);
+        if days != 0 {
+            let (rates, overdraft) = quotes.rates(self.until)?;
+            let mut add = |minor: i64, rate| -> Result<(), RuleError> {
+                let minor_days = i128::from(minor) * i128::from(days);
+                self.exact = self.exact.plus(Interest::earned(minor_days, rate, terms.day_count.year())?)?;
+                Ok(())
+            };
+            if bearing < 0 {
+                add(bearing, overdraft)?;
+            } else {
+                terms.rate.for_each_tier(bearing, |tier, minor| {
+                    add(minor, *rates.get(tier).ok_or(RuleError::TiersChanged)?)
+                })?;
+            }
+        }
+        self.until = to;
+        Ok(())
+    }
+
+    fn accumulate_balance(&mut self, to: Date, bearing: i64, quotes: &Quotes<'_>) -> Result<(), RuleError> {
+        let terms = quotes.terms;
+        let tiers = terms.rate.rates_len();
+        if self.minor_days.is_empty() {
+            self.minor_days.resize(tiers, 0);
+        } else if self.minor_days.len() != tiers {
+            return Err(RuleError::TiersChanged);
+        }
+        let days = i128::from(terms.day_count.days_within(self.from, self.until, to));
+        let waiting = &mut self.minor_days;
+        terms.rate.for_each_tier(bearing, |tier, minor| {
+            let sum = waiting.get_mut(tier).ok_or(RuleError::TiersChanged)?;
+            *sum = sum.checked_add(i128::from(minor) * days).ok_or(RuleError::OutOfRange)?;
+            Ok(())
+        })?;
+        self.until = to;
+        Ok(())
+    }
+
+    /// Returns the exact accrued interest, treating `on` as the settlement day for rate fixing.
+    pub fn value(&self, on: Date, quotes: &Quotes<'_>) -> Result<Interest, RuleError> {
+        if self.minor_days.is_empty() {
+            return Ok(self.exact);
+        }
+        let (rates, _) = quotes.rates(on)?;
+        if rates.len() != self.minor_days.len() {
+            return Err(RuleError::TiersChanged);
+        }
+        let year = quotes.terms.day_count.year();
+        self.minor_days.iter().zip(rates).try_fold(self.exact, |sum, (minor_days, rate)| {
+            sum.plus(Interest::earned(*minor_days, *rate, year)?)
+        })
+    }
+
+    /// Returns the amount to post so that the posted total equals the rounded accrued interest.
+    pub fn book(&mut self, on: Date, quotes: &Quotes<'_>) -> Result<Money, RuleError> {
+        let rounded = self.value(on, quotes)?.rounded()?;
+        let change = rounded.checked_sub(self.booked_minor).ok_or(RuleError::OutOfRange)?;
+        self.booked_minor = rounded;
+        Ok(Money::new(change, self.currency))
+    }
+
+    /// Settles through `on` (inclusive); the next period starts the following day.
+    pub fn settle(&mut self, on: Date, quotes: &Quotes<'_>) -> Result<SettledInterest, RuleError> {
+        self.settle_until(tomorrow(on)?, on, quotes)
+    }
+
+    /// Settles on account closure. `on` earns no interest but counts as the settlement day for rate fixing.
+    pub fn close(&mut self, on: Date, quotes: &Quotes<'_>) -> Result<SettledInterest, RuleError> {
+        self.settle_until(on, on, quotes)
+    }
+
+    fn settle_until(
+        &mut self,
+        until: Date,
+        rate_of: Date,
+        quotes: &Quotes<'_>,
+    ) -> Result<SettledInterest, RuleError> {
+        if self.until != until {
+            return Err(RuleError::NotAccruedTo { until: self.until, requested: until });
+        }
+        let value = self.value(rate_of, quotes)?;
+        let interest_minor = value.rounded()?;
+        // Negative interest is not taxed.
+        let tax_minor = percentage_of(interest_minor.max(0), quotes.tax(rate_of)?)?;
+        let interest = Money::new(interest_minor, self.currency);
+        let tax = Money::new(tax_minor, self.currency);
+        let settled = SettledInterest {
+            from: self.from,
+            until,
+            interest,
+            tax,
+            net: interest.checked_sub(tax)?,
+            unbooked: interest.checked_sub(Money::new(self.booked_minor, self.currency))?,
+        };
+        let carried = match quotes.terms.remainder {
+            Remainder::Carried => value.minus(Interest::from_minor(interest_minor))?,
+            Remainder::Dropped => Interest::ZERO,
+        };
+        *self = Self { exact: carried, ..Self::start(until, self.currency) };
+        Ok(settled)
+    }
+}

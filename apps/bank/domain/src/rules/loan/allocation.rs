@@ -1,0 +1,113 @@
+//! Allocation of loan repayments (payment waterfall).
+//!
+//! The statutory default is costs, interest, principal (Civil Code of China, article 561). Each product
+//! configures its own order.
+
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+
+use crate::rules::RuleError;
+
+/// Component of a loan debt.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum DebtComponent {
+    /// Fees and costs.
+    Fee,
+    /// Penalty interest on overdue principal and compound interest on overdue interest.
+    Penalty,
+    /// Overdue interest.
+    OverdueInterest,
+    /// Interest that is due.
+    Interest,
+    /// Overdue principal.
+    OverduePrincipal,
+    /// Principal that is due.
+    Principal,
+}
+
+impl DebtComponent {
+    /// All components, in the customary order.
+    pub const ALL: [Self; 6] = [
+        Self::Fee,
+        Self::Penalty,
+        Self::OverdueInterest,
+        Self::Interest,
+        Self::OverduePrincipal,
+        Self::Principal,
+    ];
+}
+
+/// An amount due.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AmountDue {
+    /// Due date.
+    pub due: Date,
+    /// Debt component.
+    pub kind: DebtComponent,
+    /// Amount in minor units.
+    pub minor: i64,
+}
+
+/// Primary sort key of the allocation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Sequence {
+    /// By due date, then by component.
+    OldestFirst,
+    /// By component, then by due date.
+    KindFirst,
+}
+
+/// A product's payment allocation order.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct AllocationOrder {
+    /// Every component exactly once, highest priority first.
+    pub kinds: Vec<DebtComponent>,
+    /// Primary sort key.
+    pub sequence: Sequence,
+}
+
+/// Result of allocating a payment.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Allocation {
+    /// Non-zero allocated amounts, in allocation order.
+    pub paid: Vec<AmountDue>,
+    /// Unallocated remainder of the payment.
+    pub unallocated_minor: i64,
+}
+
+impl AllocationOrder {
+    /// True if every component is listed exactly once.
+    pub fn is_complete(&self) -> bool {
+        let mut sorted = self.kinds.clone();
+        sorted.sort_unstable();
+        sorted == DebtComponent::ALL
+    }
+
+    /// Allocates a payment without overpaying any item. Fails on negative amounts.
+    pub fn allocate(&self, payment_minor: i64, owed: &[AmountDue]) -> Result<Allocation, RuleError> {
+        if payment_minor < 0 || owed.iter().any(|owed| owed.minor < 0) {
+            return Err(RuleError::NotPositive);
+        }
+        let rank =
+            |kind: DebtComponent| self.kinds.iter().position(|one| *one == kind).unwrap_or(self.kinds.len());
+        let mut sorted = owed.to_vec();
+        sorted.sort_by_key(|owed| match self.sequence {
+            Sequence::OldestFirst => (Some(owed.due), rank(owed.kind), None),
+            Sequence::KindFirst => (None, rank(owed.kind), Some(owed.due)),
+        });
+        let mut left_minor = payment_minor;
+        let mut paid = Vec::new();
+        for owed in sorted {
+            let minor = owed.minor.min(left_minor);
+            left_minor -= minor;
+            if minor > 0 {
+                paid.push(AmountDue { minor, ..owed });
+            }
+        }
+        Ok(Allocation { paid, unallocated_minor: left_minor })
+    }
+}

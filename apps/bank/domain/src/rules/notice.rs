@@ -1,0 +1,257 @@
+//! Notice deposits with one or seven days' notice (PBC Measures for Notice Deposits, Yinfa (1999) 3).
+//!
+//! Interest uses the rate of the withdrawal date (article 8). Withdrawals without valid notice earn the
+//! demand rate (article 9), and a lapsed notice forfeits the interest of its notice period. A partial
+//! withdrawal must leave the minimum balance.
+
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+
+use crate::money::Money;
+use crate::rules::day_count::calendar_days;
+use crate::rules::withdrawal::{InterestBreakdown, RateReason, check_available};
+use crate::rules::{Rate, RuleError};
+
+/// Terms of a notice deposit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NoticeTerms {
+    /// Days from notice to withdrawal: 1 or 7.
+    pub notice_days: u16,
+    /// Minimum deposit: 50,000 yuan for individuals, 500,000 for companies (article 5).
+    pub opening_min_minor: i64,
+    /// Minimum withdrawal: 50,000 yuan for individuals, 100,000 for companies (article 5).
+    pub withdrawal_min_minor: i64,
+}
+
+/// A withdrawal notice.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Notice {
+    /// Notice date.
+    pub given: Date,
+    /// Notified withdrawal date.
+    pub withdraws: Date,
+    /// Amount in minor units.
+    pub minor: i64,
+}
+
+/// A notice deposit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct NoticeDeposit {
+    /// Remaining principal.
+    pub principal: Money,
+    /// First interest-bearing day.
+    pub opened: Date,
+    /// Cancelled or unused notice amounts, which forfeit the interest of their notice period.
+    pub lapsed: Vec<Notice>,
+}
+
+/// Rates effective on the withdrawal date.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct NoticeRates {
+    /// Notice deposit rate.
+    pub notice: Rate,
+    /// Demand deposit rate.
+    pub current: Rate,
+}
+
+impl NoticeTerms {
+    /// Rejects a non-zero remaining balance below the minimum.
+    pub fn check_remainder(&self, left_minor: i64) -> Result<(), RuleError> {
+        if (1..self.opening_min_minor).contains(&left_minor) {
+            return Err(RuleError::RemainderBelowMinimum {
+                remaining_minor: left_minor,
+                min_minor: self.opening_min_minor,
+            });
+        }
+        Ok(())
+    }
+}
+
+impl NoticeDeposit {
+    /// Withdraws `minor` and returns the interest and the remaining deposit. The unused part of `notice`
+    /// lapses.
+    pub fn withdraw(
+        &self,
+        terms: &NoticeTerms,
+        minor: i64,
+        on: Date,
+        notice: Option<&Notice>,
+        rates: NoticeRates,
+    ) -> Result<(InterestBreakdown, Self), RuleError> {
+        check_available(minor, self.principal.minor)?;
+        if on < self.opened {
+            return Err(RuleError::InvalidDateRange { from: self.opened, to: on });
+        }
+        let mut rest = self.clone();
+        rest.principal.minor -= minor;
+        terms.check_remainder(rest.principal.minor)?;
+        let (agreed, ineligible_reason) = eligible_amount(terms, self.opened, minor, on, notice);
+        let mut earned = InterestBreakdown::default();
+        let mut lapsed = rest.take_lapsed(minor);
+        rest.lapse_unused(notice, minor);
+        // Apply forfeitures to the validly notified portion first, which has the higher rate.
+        for (reason, amount, rate) in
+            [(RateReason::Agreed, agreed, rates.notice), (ineligible_reason, minor - agreed, rates.current)]
+        {
+            add_interest(&mut earned, reason, amount, rate, (self.opened, on), &mut lapsed)?;
+        }
+        Ok((earned, rest))
+    }
+
+    /// Removes up to `minor` from each lapsed notice and returns the removed parts, oldest first.
+    fn take_lapsed(&mut self, minor: i64) -> Vec<Notice> {
+        let mut taken = Vec::new();
+        for notice in &mut self.lapsed {
+            let part = notice.minor.min(minor);
+            notice.minor -= part;
+            taken.push(Notice { minor: part, ..*notice });
+        }
+        self.lapsed.retain(|notice| notice.minor > 0);
+        taken.retain(|notice| notice.minor > 0);
+        taken
+    }
+
+    /// Lapses the unused part of `notice`, capped at the remaining principal.
+    fn lapse_unused(&mut self, notice: Option<&Notice>, minor: i64) {
+        if let Some(notice) = notice {
+            let left = (notice.minor - minor).min(self.principal.minor);
+            if left > 0 {
+                self.lapsed.push(Notice { minor: left, ..*notice });
+            }
+        }
+    }
+}
+
+/// Returns the amount eligible for the notice rate and the reason the rest is not.
+fn eligible_amount(
+    terms: &NoticeTerms,
+    opened: Date,
+    minor: i64,
+    on: Date,
+    notice: Option<&Notice>,
+) -> (i64, RateReason) {
+    let notice_days = i32::from(terms.notice_days);
+    if calendar_days(opened, on) < notice_days {
+        return (0, RateReason::HeldTooShort);
+    }
+    if minor < terms.withdrawal_min_minor {
+        return (0, RateReason::BelowMinimum);
+    }
+    match notice {
+        Some(notice) if calendar_days(notice.given, notice.withdraws) < notice_days => {
+            (0, RateReason::NoNotice)
+        }
+        Some(notice) if notice.withdraws != on => (0, RateReason::OtherDay),
+        Some(notice) => (minor.min(notice.minor.max(0)), RateReason::MoreThanNotified),
+        None => (0, RateReason::NoNotice),
+    }
+}
+
+/// Adds the interest on `minor`, less forfeitures for lapsed notices.
+fn add_interest(
+    earned: &mut InterestBreakdown,
+    reason: RateReason,
+    minor: i64,
+    rate: Rate,
+    span: (Date, Date),
+    lapsed: &mut [Notice],
+) -> Result<(), RuleError> {
+    earned.add_days(reason, minor, rate, span)?;
+    for notice in lapsed {
+        let part = notice.minor.min(minor);
+        notice.minor -= part;
+        let days = (notice.given.max(span.0), notice.withdraws.min(span.1));
+        if days.0 < days.1 {
+            earned.add_days(RateReason::NoticeLapsed, -part, rate, days)?;
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::civil::date;
+
+    use super::*;
+    use crate::money::Currency;
+
+    const TERMS: NoticeTerms =
+        NoticeTerms { notice_days: 7, opening_min_minor: 5_000_000, withdrawal_min_minor: 5_000_000 };
+
+    fn rates() -> NoticeRates {
+        NoticeRates { notice: "1.35%".parse().unwrap(), current: "0.36%".parse().unwrap() }
+    }
+
+    fn deposit() -> NoticeDeposit {
+        let principal = Money::new(20_000_000, Currency::CNY);
+        NoticeDeposit { principal, opened: date(2024, 3, 1), lapsed: Vec::new() }
+    }
+
+    fn notice(minor: i64) -> Notice {
+        Notice { given: date(2024, 5, 24), withdraws: date(2024, 5, 31), minor }
+    }
+
+    /// Returns the interest in fen and the reason for each segment.
+    fn earned(minor: i64, on: Date, notice: Option<&Notice>) -> (i64, Vec<RateReason>) {
+        let (earned, _) = deposit().withdraw(&TERMS, minor, on, notice, rates()).unwrap();
+        let reasons = earned.parts.iter().map(|part| part.reason).collect();
+        (earned.interest_minor().unwrap(), reasons)
+    }
+
+    #[test]
+    fn invalid_notice_earns_demand_rate() {
+        // 91 days: 10,000,000 fen earn 34,125 at 1.35 % and 9,100 at 0.36 %.
+        let on = date(2024, 5, 31);
+        let agreed = notice(10_000_000);
+        assert_eq!(earned(10_000_000, on, Some(&agreed)), (34_125, vec![RateReason::Agreed]));
+        assert_eq!(earned(10_000_000, on, None), (9_100, vec![RateReason::NoNotice]));
+        let late = Notice { given: date(2024, 5, 25), ..agreed };
+        assert_eq!(earned(10_000_000, on, Some(&late)), (9_100, vec![RateReason::NoNotice]));
+        let (more, reasons) = earned(12_000_000, on, Some(&agreed));
+        assert_eq!((more, reasons), (34_125 + 1_820, vec![RateReason::Agreed, RateReason::MoreThanNotified]));
+        assert_eq!(earned(10_000_000, date(2024, 5, 30), Some(&agreed)), (9_000, vec![RateReason::OtherDay]));
+        assert_eq!(earned(10_000_000, date(2024, 6, 1), Some(&agreed)), (9_200, vec![RateReason::OtherDay]));
+        assert_eq!(earned(4_999_900, on, Some(&agreed)), (4_550, vec![RateReason::BelowMinimum]));
+        assert_eq!(earned(10_000_000, date(2024, 3, 7), None), (600, vec![RateReason::HeldTooShort]));
+    }
+
+    #[test]
+    fn enforces_minimum_balance() {
+        let on = date(2024, 5, 31);
+        let agreed = notice(15_000_001);
+        let too_little = |left_minor| {
+            Err(RuleError::RemainderBelowMinimum { remaining_minor: left_minor, min_minor: 5_000_000 })
+        };
+        // (withdrawal, expected remainder) from a balance of 20,000,000 fen.
+        for (minor, left) in [
+            (15_000_000, Ok(5_000_000)),
+            (15_000_001, too_little(4_999_999)),
+            (19_999_999, too_little(1)),
+            (20_000_000, Ok(0)),
+        ] {
+            let result = deposit().withdraw(&TERMS, minor, on, Some(&agreed), rates());
+            assert_eq!(result.map(|(_, rest)| rest.principal.minor), left, "{minor}");
+        }
+        // 91 days: 51,188 on the notified amount and 4,550 on the rest.
+        let reasons = vec![RateReason::Agreed, RateReason::MoreThanNotified];
+        assert_eq!(earned(20_000_000, on, Some(&agreed)), (51_188 + 4_550, reasons));
+    }
+
+    #[test]
+    fn lapsed_notice_forfeits_interest() {
+        let on = date(2024, 5, 31);
+        let requested = notice(15_000_000);
+        let (_, rest) = deposit().withdraw(&TERMS, 10_000_000, on, Some(&requested), rates()).unwrap();
+        assert_eq!(rest.lapsed, [notice(5_000_000)]);
+        // 101 days at 1.35 % of 10,000,000, less 7 days of 5,000,000.
+        let later = Notice { given: date(2024, 6, 3), withdraws: date(2024, 6, 10), minor: 10_000_000 };
+        let (earned, left) =
+            rest.withdraw(&TERMS, 10_000_000, date(2024, 6, 10), Some(&later), rates()).unwrap();
+        assert_eq!(earned.interest_minor(), Ok(37_875 - 1_313 + 1));
+        assert_eq!(earned.parts[1].reason, RateReason::NoticeLapsed);
+        assert!(left.lapsed.is_empty() && left.principal.minor == 0);
+    }
+}

@@ -1,0 +1,201 @@
+//! Product definitions: validated JSON documents, versioned and launched by date and audience.
+//!
+//! ```
+//! use crate::rules::product::Product;
+//! let product: Product = serde_json::from_str(r#"{
+//!     "name": "Notice deposit, 7 days", "currency": "CNY",
+//!     "kind": {"type": "notice_deposit", "notice": {"notice_days": 7, "opening_min_minor": 5000000,
+//!         "withdrawal_min_minor": 9000000}, "rate": {"fixed": "1.1%"}, "current_rate": {"fixed": "0.1%"}},
+//!     "fees": [{"event": "opening", "amount": {"flat": {"minor": -1}}}]
+//! }"#)?;
+//! let fields: Vec<String> = product.validate().into_iter().map(|error| error.field).collect();
+//! assert_eq!(fields, ["kind.notice.withdrawal_min_minor", "fees[0].event", "fees[0].amount.flat.minor"]);
+//! # Ok::<(), serde_json::Error>(())
+//! ```
+
+pub mod fee;
+pub mod limit;
+pub mod line;
+pub mod validation;
+
+use serde::{Deserialize, Serialize};
+
+use crate::money::Currency;
+
+pub use validation::ProductError;
+
+use crate::rules::calendar::BusinessDayConvention;
+use crate::rules::fixed_term::TermCount;
+use crate::rules::loan::allocation::AllocationOrder;
+use crate::rules::loan::floating::Repricing;
+use crate::rules::loan::overdue::PenaltyTerms;
+use crate::rules::loan::prepayment::PrepaymentTerms;
+use crate::rules::loan::schedule::{Method, PeriodCount};
+use crate::rules::notice::NoticeTerms;
+use crate::rules::terms::TermTier;
+use crate::rules::{InterestTerms, RateSource};
+use fee::Fee;
+use limit::Limits;
+
+/// One version of a product.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Product {
+    /// Display name.
+    pub name: String,
+    /// Currency.
+    pub currency: Currency,
+    /// Product type and its terms.
+    pub kind: ProductKind,
+    /// Fees, at most one per event.
+    #[serde(default)]
+    pub fees: Vec<Fee>,
+    /// Balance and transaction limits.
+    #[serde(default)]
+    pub limits: Limits,
+    /// Selects the product version that applies to existing accounts.
+    #[serde(default)]
+    pub version_policy: VersionPolicy,
+}
+
+/// Product type and its type-specific terms.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "type", rename_all = "snake_case", deny_unknown_fields)]
+pub enum ProductKind {
+    /// A current account (demand deposit).
+    Current {
+        /// Interest terms.
+        interest: InterestTerms,
+    },
+    /// A fixed-term deposit.
+    FixedTerm {
+        /// Terms on offer, in months.
+        months: Vec<u16>,
+        /// Rate per term, fixed at opening.
+        rates: Vec<TermTier>,
+        /// Demand rate for early withdrawals and days after maturity.
+        current_rate: RateSource,
+        /// Day count of the term.
+        count: TermCount,
+        /// Whether the deposit rolls over at maturity by default.
+        renews: bool,
+        /// Whether a part may be withdrawn early.
+        partial_withdrawal: bool,
+        /// Business day convention for the maturity date; `None` means unadjusted.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        business_days: Option<BusinessDayConvention>,
+        /// Tax withheld.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        tax: Option<RateSource>,
+    },
+    /// A notice deposit.
+    NoticeDeposit {
+        /// Notice period and minimum amounts.
+        notice: NoticeTerms,
+        /// Notice deposit rate.
+        rate: RateSource,
+        /// Demand rate for withdrawals without valid notice.
+        current_rate: RateSource,
+    },
+    /// A loan with a schedule.
+    TermLoan(TermLoan),
+    /// A revolving credit line.
+    RevolvingCredit {
+        /// Interest on the drawn balance.
+        interest: InterestTerms,
+        /// Maximum credit limit.
+        credit_max_minor: i64,
+        /// Minimum monthly payment.
+        minimum_payment: fee::FeeAmount,
+        /// Penalty interest terms.
+        penalty: PenaltyTerms,
+        /// Payment allocation order.
+        order: AllocationOrder,
+    },
+}
+
+/// A loan with a schedule.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TermLoan {
+    /// Available amortization methods.
+    pub methods: Vec<Method>,
+    /// Rate source, evaluated on the disbursement date.
+    pub rate: RateSource,
+    /// Annual repricing date; `None` for a fixed-rate loan.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub repricing: Option<Repricing>,
+    /// Day count of an instalment period.
+    pub count: PeriodCount,
+    /// Months between due dates.
+    pub every_months: u16,
+    /// Business day convention for due dates; `None` means unadjusted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub business_days: Option<BusinessDayConvention>,
+    /// The shortest term in months.
+    pub months_min: u16,
+    /// The longest term in months.
+    pub months_max: u16,
+    /// Minimum principal.
+    pub principal_min_minor: i64,
+    /// Maximum principal.
+    pub principal_max_minor: i64,
+    /// Penalty interest terms.
+    pub penalty: PenaltyTerms,
+    /// Prepayment terms; `None` if prepayment is not allowed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub early: Option<PrepaymentTerms>,
+    /// Payment allocation order.
+    pub order: AllocationOrder,
+}
+
+/// Selects the product version that applies to an account.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum VersionSelector {
+    /// The version at account opening (grandfathered).
+    Opening,
+    /// The currently effective version.
+    Day,
+}
+
+/// Version selection per group of terms. An account keeps the policy of its opening version.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct VersionPolicy {
+    /// Type-specific terms: interest, penalty, early withdrawal and prepayment.
+    pub kind: VersionSelector,
+    /// Fees.
+    pub fees: VersionSelector,
+    /// Limits.
+    pub limits: VersionSelector,
+}
+
+impl Default for VersionPolicy {
+    /// Grandfathers the type-specific terms; fees and limits follow the current version.
+    fn default() -> Self {
+        Self { kind: VersionSelector::Opening, fees: VersionSelector::Day, limits: VersionSelector::Day }
+    }
+}
+
+impl ProductKind {
+    /// Returns the rate sources of product types without daily accrual terms.
+    pub fn sources(&self) -> Vec<&RateSource> {
+        match self {
+            Self::Current { .. } | Self::RevolvingCredit { .. } => Vec::new(),
+            Self::FixedTerm { rates, current_rate, tax, .. } => {
+                rates.iter().map(|tier| &tier.rate).chain([current_rate]).chain(tax).collect()
+            }
+            Self::NoticeDeposit { rate, current_rate, .. } => vec![rate, current_rate],
+            Self::TermLoan(loan) => vec![&loan.rate],
+        }
+    }
+
+    /// Returns the daily accrual terms, if the product type has them.
+    pub fn interest(&self) -> Option<&InterestTerms> {
+        match self {
+            Self::Current { interest } | Self::RevolvingCredit { interest, .. } => Some(interest),
+            Self::FixedTerm { .. } | Self::NoticeDeposit { .. } | Self::TermLoan(_) => None,
+        }
+    }
+}

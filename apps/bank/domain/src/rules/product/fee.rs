@@ -1,0 +1,95 @@
+//! Product fee definitions and fee calculation.
+
+use serde::{Deserialize, Serialize};
+
+use crate::rules::interest::percentage_of;
+use crate::rules::{Rate, RuleError};
+
+/// A chargeable event. [`super::Product::validate`] rejects unsupported ones.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FeeEvent {
+    /// An account is opened.
+    Opening,
+    /// Month-end account maintenance.
+    Month,
+    /// Cash deposit.
+    Deposit,
+    /// Cash withdrawal.
+    Withdrawal,
+    /// A transfer within the bank.
+    Transfer,
+    /// A transfer to another bank.
+    TransferOut,
+    /// A statement on paper.
+    Statement,
+    /// An overdue reminder.
+    Reminder,
+}
+
+/// Fee formula. The result is rounded half up.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum FeeAmount {
+    /// A fixed amount.
+    Flat {
+        /// In minor units.
+        minor: i64,
+    },
+    /// A percentage of the transaction amount.
+    Share {
+        /// Percentage.
+        rate: Rate,
+        /// Minimum fee.
+        #[serde(default)]
+        min_minor: i64,
+        /// Maximum fee.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        max_minor: Option<i64>,
+    },
+}
+
+/// A fee.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Fee {
+    /// Chargeable event.
+    pub event: FeeEvent,
+    /// Fee formula.
+    pub amount: FeeAmount,
+    /// Free transactions per month.
+    #[serde(default)]
+    pub free_per_month: u32,
+}
+
+impl FeeAmount {
+    /// Computes the fee for a transaction amount, in minor units.
+    pub fn compute(self, amount_minor: i64) -> Result<i64, RuleError> {
+        match self {
+            Self::Flat { minor } => Ok(minor),
+            Self::Share { rate, min_minor, max_minor } => {
+                let fee = percentage_of(amount_minor, rate)?.max(min_minor);
+                Ok(max_minor.map_or(fee, |max| fee.min(max)))
+            }
+        }
+    }
+}
+
+impl Fee {
+    /// Computes the fee, given the number of earlier events this month.
+    pub fn due(&self, amount_minor: i64, this_month: u32) -> Result<i64, RuleError> {
+        if this_month < self.free_per_month { Ok(0) } else { self.amount.compute(amount_minor) }
+    }
+}
+
+impl FeeEvent {
+    /// True for fees triggered by a date rather than a transaction.
+    pub fn is_scheduled(self) -> bool {
+        matches!(self, Self::Opening | Self::Month)
+    }
+
+    /// Returns the scheduled fee for this event, or 0 if none is defined.
+    pub fn scheduled_fee(self, fees: &[Fee]) -> Result<i64, RuleError> {
+        fees.iter().find(|fee| fee.event == self).map_or(Ok(0), |fee| fee.due(0, 0))
+    }
+}

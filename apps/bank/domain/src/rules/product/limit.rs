@@ -1,0 +1,89 @@
+//! Product limits on balances and transactions.
+
+use serde::{Deserialize, Serialize};
+
+/// Limits in minor units; `None` means unlimited.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Limits {
+    /// Minimum balance; negative permits an overdraft.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub balance_min_minor: Option<i64>,
+    /// Maximum balance.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub balance_max_minor: Option<i64>,
+    /// Maximum single debit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub transaction_max_minor: Option<i64>,
+    /// Maximum total debits per day.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub day_max_minor: Option<i64>,
+}
+
+/// A limit violation.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum Breach {
+    /// The balance would fall below its minimum.
+    #[error("balance of {balance_minor} minor units would be below the minimum of {min_minor}")]
+    BalanceTooLow {
+        /// Resulting balance.
+        balance_minor: i64,
+        /// Minimum allowed.
+        min_minor: i64,
+    },
+    /// The balance would rise above its maximum.
+    #[error("balance of {balance_minor} minor units would exceed the maximum of {max_minor}")]
+    BalanceTooHigh {
+        /// Resulting balance.
+        balance_minor: i64,
+        /// Maximum allowed.
+        max_minor: i64,
+    },
+    /// The debit exceeds the per-transaction limit.
+    #[error("amount exceeds the per-transaction limit of {max_minor} minor units")]
+    TransactionTooLarge {
+        /// Maximum allowed.
+        max_minor: i64,
+    },
+    /// The debit exceeds the daily limit.
+    #[error("today's debits of {day_minor} minor units would exceed the daily limit of {max_minor}")]
+    DailyLimitExceeded {
+        /// Resulting daily total.
+        day_minor: i64,
+        /// Daily limit.
+        max_minor: i64,
+    },
+    /// The balance would overflow.
+    #[error("the balance would be out of range")]
+    OutOfRange,
+}
+
+impl Limits {
+    /// Checks a movement (positive for credits), given today's debits `day_minor`. A movement that reduces an
+    /// existing violation is allowed.
+    pub fn check(&self, balance_minor: i64, movement_minor: i64, day_minor: i64) -> Result<(), Breach> {
+        let after = balance_minor.checked_add(movement_minor).ok_or(Breach::OutOfRange)?;
+        if movement_minor > 0 {
+            return match self.balance_max_minor {
+                Some(max_minor) if after > max_minor => {
+                    Err(Breach::BalanceTooHigh { balance_minor: after, max_minor })
+                }
+                _ => Ok(()),
+            };
+        }
+        let out = movement_minor.checked_neg().ok_or(Breach::OutOfRange)?;
+        let day = day_minor.checked_add(out).ok_or(Breach::OutOfRange)?;
+        if let Some(max_minor) = self.transaction_max_minor.filter(|max| out > *max) {
+            return Err(Breach::TransactionTooLarge { max_minor });
+        }
+        if let Some(max_minor) = self.day_max_minor.filter(|max| day > *max) {
+            return Err(Breach::DailyLimitExceeded { day_minor: day, max_minor });
+        }
+        match self.balance_min_minor {
+            Some(min_minor) if out > 0 && after < min_minor => {
+                Err(Breach::BalanceTooLow { balance_minor: after, min_minor })
+            }
+            _ => Ok(()),
+        }
+    }
+}

@@ -1,0 +1,260 @@
+//! Product lines: version history, launches, and the terms that apply to an account.
+//!
+//! Versions and launches are append-only and launches are future-dated, so past terms never change.
+
+use std::collections::BTreeSet;
+
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+
+use super::fee::Fee;
+use super::limit::Limits;
+use super::{Product, ProductError, ProductKind, VersionSelector};
+use crate::rules::terms::Fixing;
+use crate::rules::{DatedValue, InterestTerms, RateRule, RuleError, Timeline};
+
+/// All versions and launches of a product.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ProductLine {
+    code: String,
+    versions: Vec<Product>,
+    launches: Vec<Launch>,
+}
+
+/// Makes a version effective for an audience from a date.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Launch {
+    /// Version number, from 1. `None` withdraws the product from sale; existing accounts continue.
+    pub version: Option<u32>,
+    /// Effective date.
+    pub from: Date,
+    /// Target audience.
+    #[serde(default)]
+    pub audience: Audience,
+}
+
+/// Members and customer cohorts targeted by a launch; `None` matches all.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct Audience {
+    /// Credit unions.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub members: Option<BTreeSet<String>>,
+    /// Cohorts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cohorts: Option<BTreeSet<String>>,
+}
+
+/// The account attributes that determine its product terms.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Agreement {
+    /// The credit union.
+    pub member: String,
+    /// The customer's cohort.
+    pub cohort: String,
+    /// The day the account was opened.
+    pub opened: Date,
+    /// Product version at account opening.
+    pub version: u32,
+}
+
+/// The terms of an account on a day.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Terms<'line> {
+    /// Type-specific terms.
+    pub kind: &'line ProductKind,
+    /// Fees.
+    pub fees: &'line [Fee],
+    /// Balance and transaction limits.
+    pub limits: &'line Limits,
+}
+
+/// Errors from adding, launching or resolving a product version.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum LineError {
+    /// The product failed validation.
+    #[error("the product has {} validation errors", .0.len())]
+    Invalid(Vec<ProductError>),
+    /// The version is incompatible with existing accounts.
+    #[error("a version cannot change the product type, currency or compounding; create a new product")]
+    Incompatible,
+    /// There is no such version.
+    #[error("version {0} was not found")]
+    NoVersion(u32),
+    /// The launch date is not in the future.
+    #[error("launch date {from} must be after today ({today})")]
+    Past {
+        /// Requested launch date.
+        from: Date,
+        /// Today.
+        today: Date,
+    },
+    /// Tiers would change within a period priced at the settlement day's rate.
+    #[error(
+        "with settlement-day fixing, tiers and day count can only change the day after a settlement, not on {0}"
+    )]
+    WithinPeriod(Date),
+    /// No version is on sale.
+    #[error("no version is in force for that member and cohort on {0}")]
+    NotOnOffer(Date),
+    /// A rule failed.
+    #[error("a rule could not be applied")]
+    Rule(#[from] RuleError),
+}
+
+impl Audience {
+    fn covers(&self, member: &str, cohort: &str) -> bool {
+        let within = |names: Option<&BTreeSet<String>>, name| names.is_none_or(|names| names.contains(name));
+        within(self.members.as_ref(), member) && within(self.cohorts.as_ref(), cohort)
+    }
+}
+
+impl ProductLine {
+    /// A line without versions.
+    pub fn new(code: impl Into<String>) -> Self {
+        Self { code: code.into(), versions: Vec::new(), launches: Vec::new() }
+    }
+
+    /// The product's code.
+    pub fn code(&self) -> &str {
+        &self.code
+    }
+
+    /// Validates and adds an unlaunched version; returns its number.
+    pub fn add(&mut self, product: Product) -> Result<u32, LineError> {
+        let errors = product.validate();
+        if !errors.is_empty() {
+            return Err(LineError::Invalid(errors));
+        }
+        if let Some(last) = self.versions.last() {
+            let same_kind = std::mem::discriminant(&last.kind) == std::mem::discriminant(&product.kind);
+            // Accounts opened with compounding have no payout account.
+            let compounds = |product: &Product| product.kind.interest().map(|terms| terms.compounds);
+            if !same_kind || last.currency != product.currency || compounds(last) != compounds(&product) {
+                return Err(LineError::Incompatible);
+            }
+        }
+        self.versions.push(product);
+        Ok(u32::try_from(self.versions.len()).map_err(|_| RuleError::OutOfRange)?)
+    }
+
+    /// All versions, oldest first.
+    pub fn versions(&self) -> &[Product] {
+        &self.versions
+    }
+
+    /// A version by its number.
+    pub fn version(&self, number: u32) -> Result<&Product, LineError> {
+        let index = usize::try_from(number).ok().and_then(|number| number.checked_sub(1));
+        index.and_then(|index| self.versions.get(index)).ok_or(LineError::NoVersion(number))
+    }
+
+    /// Schedules a launch after `today`. Only the first launch may take effect on the same day.
+    pub fn launch(&mut self, launch: Launch, today: Date) -> Result<(), LineError> {
+        let begins = if self.launches.is_empty() { launch.from >= today } else { launch.from > today };
+        if !begins {
+            return Err(LineError::Past { from: launch.from, today });
+        }
+        if let Some(number) = launch.version {
+            let new = self.version(number)?;
+            for before in self.launches.iter().filter_map(|before| before.version) {
+                check_period(self.version(before)?, new, launch.from)?;
+            }
+        }
+        self.launches.push(launch);
+        Ok(())
+    }
+
+    /// The version new accounts are opened under on a day.
+    pub fn on_offer(&self, member: &str, cohort: &str, day: Date) -> Result<(u32, &Product), LineError> {
+        let launch = self.in_force(member, cohort, day, |_| true);
+        let number = launch.and_then(|launch| launch.version).ok_or(LineError::NotOnOffer(day))?;
+        Ok((number, self.version(number)?))
+    }
+
+    /// Returns the latest effective launch for a customer. On equal dates the last one added wins.
+    fn in_force(
+        &self,
+        member: &str,
+        cohort: &str,
+        day: Date,
+        predicate: impl Fn(&Launch) -> bool,
+    ) -> Option<&Launch> {
+        let begun = self.launches.iter().filter(|launch| launch.from <= day && predicate(launch));
+        begun.filter(|launch| launch.audience.covers(member, cohort)).max_by_key(|launch| launch.from)
+    }
+
+    /// The terms of an account on a day.
+    pub fn terms(&self, agreement: &Agreement, day: Date) -> Result<Terms<'_>, LineError> {
+        let opening = self.version(agreement.version)?;
+        let sold =
+            self.in_force(&agreement.member, &agreement.cohort, day, |launch| launch.version.is_some());
+        // Fall back to the opening version if no launch covers the customer's member and cohort.
+        let today = match sold.and_then(|launch| launch.version) {
+            Some(number) => self.version(number)?,
+            None => opening,
+        };
+        let of = |version| match version {
+            VersionSelector::Opening => opening,
+            VersionSelector::Day => today,
+        };
+        Ok(Terms {
+            kind: &of(opening.version_policy.kind).kind,
+            fees: &of(opening.version_policy.fees).fees,
+            limits: &of(opening.version_policy.limits).limits,
+        })
+    }
+
+    /// Returns the account's interest terms by effective date up to `until`, for [`crate::rules::replay::replay`].
+    /// `None` if the product has no daily accrual.
+    pub fn interest(
+        &self,
+        agreement: &Agreement,
+        until: Date,
+    ) -> Result<Option<Timeline<&InterestTerms>>, LineError> {
+        let starts = self.launches.iter().map(|launch| launch.from);
+        let mut days: Vec<Date> = starts.filter(|day| *day > agreement.opened && *day <= until).collect();
+        days.push(agreement.opened);
+        days.sort_unstable();
+        days.dedup();
+        let mut by_day: Vec<DatedValue<&InterestTerms>> = Vec::new();
+        for from in days {
+            let Some(value) = self.terms(agreement, from)?.kind.interest() else { return Ok(None) };
+            if by_day.last().is_none_or(|last| last.value != value) {
+                by_day.push(DatedValue { from, value });
+            }
+        }
+        Ok(Some(Timeline::new(by_day)?))
+    }
+}
+
+/// Rejects a change of tiers or day count within a period priced at the settlement day's rate.
+fn check_period(before: &Product, after: &Product, from: Date) -> Result<(), LineError> {
+    let (Some(old), Some(new)) = (before.kind.interest(), after.kind.interest()) else { return Ok(()) };
+    let deferred = [old, new].iter().any(|terms| terms.fixing == Fixing::SettlementDay);
+    let follows = before.version_policy.kind == VersionSelector::Day;
+    if !deferred || !follows || same_shape(old, new) {
+        return Ok(());
+    }
+    let eve = from.yesterday().map_err(|_| RuleError::OutOfRange)?;
+    for terms in [old, new] {
+        if terms.settlement.next(eve)? != Some(eve) {
+            return Err(LineError::WithinPeriod(from));
+        }
+    }
+    Ok(())
+}
+
+/// True if both terms accumulate balances into the same tiers and days.
+fn same_shape(old: &InterestTerms, new: &InterestTerms) -> bool {
+    let thresholds = |rule: &RateRule| match rule {
+        RateRule::Single(_) | RateRule::ByTerm(_) => (0, Vec::new()),
+        RateRule::WholeBalance(tiers) => (1, tiers.iter().map(|tier| tier.from_minor).collect()),
+        RateRule::Marginal(tiers) => (2, tiers.iter().map(|tier| tier.from_minor).collect::<Vec<_>>()),
+    };
+    let rest = |terms: &InterestTerms| (terms.fixing, terms.day_count, terms.settlement, terms.bearing);
+    thresholds(&old.rate) == thresholds(&new.rate) && rest(old) == rest(new)
+}

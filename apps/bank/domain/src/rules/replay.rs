@@ -1,0 +1,104 @@
+//! Recomputes a deposit's interest from its full movement history.
+//!
+//! Used for backdated entries: the adjustment is the recomputed interest less the interest already settled.
+
+use std::collections::BTreeMap;
+
+use jiff::civil::Date;
+
+use crate::money::{Currency, Money};
+use crate::rules::calendar::tomorrow;
+use crate::rules::terms::Quotes;
+use crate::rules::{
+    Accrual, DatedValue, InterestTerms, Opening, PostedRates, RuleError, SettledInterest, Timeline,
+};
+
+/// Maximum settlements per account: 200 years, monthly.
+const SETTLEMENTS_MAX: usize = 2400;
+
+/// A movement of an account other than settled interest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Movement {
+    /// Value date. A deposit earns interest on this day; a withdrawal does not.
+    pub value_date: Date,
+    /// Amount in minor units, positive for credits.
+    pub minor: i64,
+}
+
+/// Account state after a replay.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReplayResult {
+    /// All settlements before the end date.
+    pub settled: Vec<SettledInterest>,
+    /// Accrual since the last settlement.
+    pub accrual: Accrual,
+    /// Final balance, including capitalized interest.
+    pub balance: Money,
+}
+
+/// Replays `movements`, given in any order, up to `until` (exclusive).
+pub fn replay(
+    movements: &[Movement],
+    opening: Opening,
+    currency: Currency,
+    until: Date,
+    terms: &Timeline<&InterestTerms>,
+    posted: &PostedRates,
+) -> Result<ReplayResult, RuleError> {
+    let quotes = quotes_by_day(terms, opening, until, posted)?;
+    let mut due: BTreeMap<Date, Vec<i64>> = BTreeMap::new();
+    for movement in movements {
+        // Clamp value dates to the opening date.
+        due.entry(movement.value_date.max(opening.on)).or_default().push(movement.minor);
+    }
+    let mut accrual = Accrual::start(opening.on, currency);
+    let mut balance = Money::zero(currency);
+    let mut settled: Vec<SettledInterest> = Vec::new();
+    while accrual.until() < until {
+        let day = accrual.until();
+        for minor in due.remove(&day).unwrap_or_default() {
+            balance = balance.checked_add(Money::new(minor, currency))?;
+        }
+        let quotes_now =
+            quotes.at(day).ok_or_else(|| RuleError::NoValue { name: "terms".into(), on: day })?;
+        let settlement = quotes_now.terms().settlement.next(day)?;
+        let next = [
+            due.keys().next().copied(),
+            settlement.map(tomorrow).transpose()?,
+            quotes.changes(day, until).next(),
+        ];
+        let next = next.into_iter().flatten().fold(until, Date::min);
+        accrual.advance(next, balance, quotes_now)?;
+        if let Some(day) = settlement.filter(|day| tomorrow(*day) == Ok(next)) {
+            let paid = accrual.settle(day, quotes_now)?;
+            if quotes_now.terms().compounds {
+                balance = balance.checked_add(paid.net)?;
+            }
+            settled.push(paid);
+            if settled.len() > SETTLEMENTS_MAX {
+                return Err(RuleError::TooManyPeriods(SETTLEMENTS_MAX));
+            }
+        }
+    }
+    Ok(ReplayResult { settled, accrual, balance })
+}
+
+/// Resolves the rates of each version of the terms for its effective period.
+fn quotes_by_day<'terms>(
+    terms: &Timeline<&'terms InterestTerms>,
+    opening: Opening,
+    until: Date,
+    posted: &PostedRates,
+) -> Result<Timeline<Quotes<'terms>>, RuleError> {
+    let first =
+        terms.at(opening.on).ok_or_else(|| RuleError::NoValue { name: "terms".into(), on: opening.on })?;
+    let mut starts = vec![(opening.on, *first)];
+    let later = terms.iter().filter(|since| since.from > opening.on && since.from < until);
+    starts.extend(later.map(|since| (since.from, since.value)));
+    let mut quotes = Vec::with_capacity(starts.len());
+    for (index, (from, terms)) in starts.iter().enumerate() {
+        let to = starts.get(index + 1).map_or(until, |next| next.0);
+        quotes.push(DatedValue { from: *from, value: terms.quotes(posted, opening, *from, to.max(*from))? });
+    }
+    Timeline::new(quotes)
+}

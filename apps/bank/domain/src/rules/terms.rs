@@ -1,0 +1,303 @@
+//! Interest terms: rate sources, tiers, rate fixing, day count and settlement.
+
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+
+use crate::money::Money;
+use crate::rules::{DatedValue, DayCount, PostedRates, Rate, RuleError, Settlement, Timeline};
+
+/// A fixed rate or a reference to a posted rate.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case", deny_unknown_fields)]
+pub enum RateSource {
+    /// A fixed rate: `{"fixed": "0.35%"}`.
+    Fixed(Rate),
+    /// A posted rate and a spread: `{"posted": {"name": "lpr_1y", "spread": "0.5%"}}`.
+    Posted {
+        /// Name of the posted rate.
+        name: String,
+        /// Spread over the posted rate; may be negative.
+        #[serde(default = "no_spread")]
+        spread: Rate,
+    },
+}
+
+fn no_spread() -> Rate {
+    Rate::ZERO
+}
+
+impl RateSource {
+    /// Returns the rate effective on a date.
+    pub fn on(&self, day: Date, posted: &PostedRates) -> Result<Rate, RuleError> {
+        match self {
+            Self::Fixed(rate) => Ok(*rate),
+            Self::Posted { name, spread } => posted.at(name, day)?.plus(*spread),
+        }
+    }
+
+    fn posted_name(&self) -> Option<&str> {
+        match self {
+            Self::Fixed(_) => None,
+            Self::Posted { name, .. } => Some(name),
+        }
+    }
+}
+
+/// A tier by balance.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BalanceTier {
+    /// Lower bound in minor units; 0 for the first tier.
+    pub from_minor: i64,
+    /// Tier rate.
+    pub rate: RateSource,
+}
+
+/// A tier by term.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct TermTier {
+    /// Minimum term in months.
+    pub from_months: u16,
+    /// Tier rate.
+    pub rate: RateSource,
+}
+
+/// Rate structure. Tiers are in ascending order.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RateRule {
+    /// A single rate.
+    Single(RateSource),
+    /// The whole balance earns the rate of the highest tier reached.
+    WholeBalance(Vec<BalanceTier>),
+    /// Each band of the balance earns its own tier's rate.
+    Marginal(Vec<BalanceTier>),
+    /// The rate of the longest tier that does not exceed the account's term.
+    ByTerm(Vec<TermTier>),
+}
+
+/// Rate fixing date.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Fixing {
+    /// Each day's own rate, as for corporate demand deposits.
+    EachDay,
+    /// The settlement (or closure) day's rate for the whole period, as for personal demand deposits.
+    SettlementDay,
+    /// The opening day's rate for the whole term, as for fixed-term deposits.
+    OpeningDay,
+}
+
+/// Granularity of the interest-bearing balance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum BalanceBasis {
+    /// The exact balance.
+    #[default]
+    MinorUnits,
+    /// The balance truncated to major units, as for savings in China.
+    MajorUnits,
+}
+
+/// Treatment of the rounding remainder at settlement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Remainder {
+    /// Carried forward, so cumulative settled interest equals the rounded cumulative accrual.
+    #[default]
+    Carried,
+    /// Discarded; each period is rounded independently.
+    Dropped,
+}
+
+/// Interest terms of a product with daily accrual.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct InterestTerms {
+    /// Rate structure.
+    pub rate: RateRule,
+    /// Rate fixing date.
+    pub fixing: Fixing,
+    /// Day count convention.
+    pub day_count: DayCount,
+    /// Settlement frequency.
+    pub settlement: Settlement,
+    /// Whether settled interest is capitalized the next day rather than paid to another account.
+    pub compounds: bool,
+    /// Granularity of the interest-bearing balance.
+    #[serde(default)]
+    pub bearing: BalanceBasis,
+    /// Treatment of the rounding remainder.
+    #[serde(default)]
+    pub remainder: Remainder,
+    /// Withholding tax rate, evaluated on the settlement day.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub tax: Option<RateSource>,
+    /// Overdraft rate, evaluated daily; `None` means interest-free.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub overdraft: Option<RateSource>,
+}
+
+/// The account attributes that rates depend on.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Opening {
+    /// Opening date.
+    pub on: Date,
+    /// Term in months, if any.
+    pub months: Option<u16>,
+}
+
+/// Rates resolved once for a date range and reusable across accounts.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Quotes<'terms> {
+    pub(crate) terms: &'terms InterestTerms,
+    /// Tier rates by date, followed by the overdraft rate if there is one.
+    rates: Timeline<Vec<Rate>>,
+    tax: Timeline<Rate>,
+    /// Last resolved date, inclusive.
+    through: Date,
+}
+
+impl InterestTerms {
+    /// Resolves rates for `[from, to]`. The result depends on the account only with opening-day fixing or
+    /// term tiers.
+    pub fn quotes(
+        &self,
+        posted: &PostedRates,
+        opening: Opening,
+        from: Date,
+        to: Date,
+    ) -> Result<Quotes<'_>, RuleError> {
+        let mut sources = self.rate.sources(opening.months)?;
+        sources.extend(&self.overdraft);
+        let rates = if self.fixing == Fixing::OpeningDay {
+            let value = rates_on(&sources, opening.on, posted)?;
+            Timeline::new(vec![DatedValue { from: from.min(opening.on), value }])?
+        } else {
+            by_day(&sources, posted, from, to)?
+        };
+        let taxed: Vec<&RateSource> = self.tax.iter().collect();
+        let tax = by_day(&taxed, posted, from, to)?;
+        let tax = tax.iter().map(|since| DatedValue {
+            from: since.from,
+            value: since.value.first().copied().unwrap_or(Rate::ZERO),
+        });
+        Ok(Quotes { terms: self, rates, tax: Timeline::new(tax.collect())?, through: to })
+    }
+}
+
+fn rates_on(sources: &[&RateSource], day: Date, posted: &PostedRates) -> Result<Vec<Rate>, RuleError> {
+    sources.iter().map(|source| source.on(day, posted)).collect()
+}
+
+fn by_day(
+    sources: &[&RateSource],
+    posted: &PostedRates,
+    from: Date,
+    to: Date,
+) -> Result<Timeline<Vec<Rate>>, RuleError> {
+    let names = sources.iter().filter_map(|source| source.posted_name());
+    let histories: Vec<_> = names.filter_map(|name| posted.named(name)).collect();
+    let last = crate::rules::calendar::tomorrow(to)?;
+    let mut days: Vec<Date> = histories.iter().flat_map(|rates| rates.changes(from, last)).collect();
+    days.push(from);
+    days.sort_unstable();
+    days.dedup();
+    let since = |day| Ok(DatedValue { from: day, value: rates_on(sources, day, posted)? });
+    Timeline::new(days.into_iter().map(since).collect::<Result<_, RuleError>>()?)
+}
+
+impl RateRule {
+    fn sources(&self, months: Option<u16>) -> Result<Vec<&RateSource>, RuleError> {
+        Ok(match self {
+            Self::Single(source) => vec![source],
+            Self::WholeBalance(tiers) | Self::Marginal(tiers) => {
+                tiers.iter().map(|tier| &tier.rate).collect()
+            }
+            Self::ByTerm(tiers) => {
+                let months = months.unwrap_or(0);
+                let tier = tiers.iter().rev().find(|tier| tier.from_months <= months);
+                vec![&tier.ok_or(RuleError::NoTier(months))?.rate]
+            }
+        })
+    }
+
+    /// Number of tier rates per day.
+    pub(crate) fn rates_len(&self) -> usize {
+        match self {
+            Self::Single(_) | Self::ByTerm(_) => 1,
+            Self::WholeBalance(tiers) | Self::Marginal(tiers) => tiers.len(),
+        }
+    }
+
+    /// Calls `each` with the tier index and the portion of the non-negative balance in that tier.
+    pub(crate) fn for_each_tier(
+        &self,
+        minor: i64,
+        mut each: impl FnMut(usize, i64) -> Result<(), RuleError>,
+    ) -> Result<(), RuleError> {
+        match self {
+            Self::Single(_) | Self::ByTerm(_) => each(0, minor),
+            Self::WholeBalance(tiers) => {
+                let above = tiers.partition_point(|tier| tier.from_minor <= minor);
+                each(above.saturating_sub(1), minor)
+            }
+            Self::Marginal(tiers) => {
+                for (index, tier) in tiers.iter().enumerate() {
+                    let end = tiers.get(index + 1).map_or(minor, |next| next.from_minor.min(minor));
+                    if end > tier.from_minor {
+                        each(index, end - tier.from_minor)?;
+                    }
+                }
+                Ok(())
+            }
+        }
+    }
+}
+
+impl BalanceBasis {
+    /// Returns the interest-bearing balance in minor units. Overdrafts are never truncated.
+    pub(crate) fn of(self, balance: Money) -> i64 {
+        let unit = match self {
+            Self::MajorUnits if balance.minor > 0 => 10_i64.pow(u32::from(balance.currency.decimals())),
+            _ => 1,
+        };
+        balance.minor - balance.minor % unit
+    }
+}
+
+impl<'terms> Quotes<'terms> {
+    /// The terms these rates were resolved for.
+    pub fn terms(&self) -> &'terms InterestTerms {
+        self.terms
+    }
+
+    /// Returns the tier rates and the overdraft rate effective on a date.
+    pub(crate) fn rates(&self, on: Date) -> Result<(&[Rate], Rate), RuleError> {
+        let rates = self.rates.at(on).filter(|_| on <= self.through);
+        let rates = rates.ok_or_else(|| RuleError::NoValue { name: "rate".into(), on })?;
+        let (tiers, overdraft) =
+            rates.split_at_checked(self.terms.rate.rates_len()).ok_or(RuleError::TiersChanged)?;
+        Ok((tiers, overdraft.first().copied().unwrap_or(Rate::ZERO)))
+    }
+
+    /// Fails if `to` (exclusive) is beyond the resolved range.
+    pub(crate) fn check(&self, to: Date) -> Result<(), RuleError> {
+        if to > crate::rules::calendar::tomorrow(self.through)? {
+            return Err(RuleError::NoValue { name: "rate".into(), on: to });
+        }
+        Ok(())
+    }
+
+    /// The days after `from` and before `to` on which a rate changes.
+    pub(crate) fn changes(&self, from: Date, to: Date) -> impl Iterator<Item = Date> {
+        self.rates.changes(from, to)
+    }
+
+    /// Returns the tax rate effective on a date.
+    pub(crate) fn tax(&self, on: Date) -> Result<Rate, RuleError> {
+        let rate = self.tax.at(on).filter(|_| on <= self.through);
+        rate.copied().ok_or_else(|| RuleError::NoValue { name: "tax".into(), on })
+    }
+}

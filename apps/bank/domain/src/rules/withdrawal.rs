@@ -1,0 +1,108 @@
+//! Itemized interest on a time deposit withdrawal.
+
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+
+use crate::rules::{DayCount, Interest, Rate, RuleError};
+
+/// Reason for the rate applied to a segment.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RateReason {
+    /// Contract terms were met.
+    Agreed,
+    /// Withdrawal before maturity.
+    Early,
+    /// Days after maturity.
+    Overdue,
+    /// Held for less than the notice period.
+    HeldTooShort,
+    /// Missing or insufficient notice.
+    NoNotice,
+    /// Withdrawal on a date other than the notified one.
+    OtherDay,
+    /// Excess over the notified amount.
+    MoreThanNotified,
+    /// Below the minimum withdrawal.
+    BelowMinimum,
+    /// Forfeiture for a lapsed notice.
+    NoticeLapsed,
+}
+
+/// Interest on one amount at one rate.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InterestSegment {
+    /// Reason for the applied rate.
+    pub reason: RateReason,
+    /// The amount, in minor units.
+    pub minor: i64,
+    /// Annual rate.
+    pub rate: Rate,
+    /// First day.
+    pub from: Date,
+    /// End date, exclusive.
+    pub to: Date,
+    /// Interest days on a 360-day year.
+    pub days: i32,
+    /// Unrounded interest.
+    pub interest: Interest,
+}
+
+/// Itemized interest of a withdrawal, including zero-rate segments.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InterestBreakdown {
+    /// The segments.
+    pub parts: Vec<InterestSegment>,
+}
+
+impl InterestBreakdown {
+    /// Interest in minor units: the exact sum of all parts, rounded once.
+    pub fn interest_minor(&self) -> Result<i64, RuleError> {
+        self.exact()?.rounded()
+    }
+
+    /// The exact sum of all parts.
+    pub fn exact(&self) -> Result<Interest, RuleError> {
+        self.parts.iter().try_fold(Interest::ZERO, |sum, part| sum.plus(part.interest))
+    }
+
+    /// Adds a segment, unless the amount or `days` is zero.
+    pub(crate) fn add(
+        &mut self,
+        reason: RateReason,
+        minor: i64,
+        rate: Rate,
+        span: (Date, Date),
+        days: i32,
+    ) -> Result<(), RuleError> {
+        if minor == 0 || days == 0 {
+            return Ok(());
+        }
+        let minor_days = i128::from(minor) * i128::from(days);
+        let interest = Interest::earned(minor_days, rate, DayCount::Act360.year())?;
+        self.parts.push(InterestSegment { reason, minor, rate, from: span.0, to: span.1, days, interest });
+        Ok(())
+    }
+
+    /// Adds a segment using calendar days.
+    pub(crate) fn add_days(
+        &mut self,
+        reason: RateReason,
+        minor: i64,
+        rate: Rate,
+        span: (Date, Date),
+    ) -> Result<(), RuleError> {
+        self.add(reason, minor, rate, span, DayCount::Act360.days(span.0, span.1))
+    }
+}
+
+/// Checks that the requested amount is positive and available.
+pub(crate) fn check_available(requested_minor: i64, available_minor: i64) -> Result<(), RuleError> {
+    match requested_minor {
+        ..=0 => Err(RuleError::NotPositive),
+        requested if requested > available_minor => {
+            Err(RuleError::InsufficientPrincipal { requested_minor, available_minor })
+        }
+        _ => Ok(()),
+    }
+}

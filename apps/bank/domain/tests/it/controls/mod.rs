@@ -1,0 +1,4 @@
+//! Integration tests of `dujiang-bank-controls`.
+
+mod limits;
+mod tampering;

@@ -1,0 +1,4 @@
+//! Integration tests of `dujiang-bank-messages`.
+
+mod round_trips;
+mod validation;

@@ -1,0 +1,492 @@
+//! Table-driven validation tests: each case mutates a valid message and expects an error code and path.
+
+use dujiang_bank_domain::messages::status::{self, GroupHeader, OriginalMessage, Outcome, Report, Status};
+use dujiang_bank_domain::messages::{
+    DateWindow, IsoDateTime, MessageErrorCode, MessageErrors, pacs008, pain001, xml,
+};
+use jiff::civil::date;
+
+/// Wages of a village cooperative: two transfers, one within the bank and one to another bank by its CNAPS number.
+const WAGES: &str = r#"<?xml version="1.0" encoding="UTF-8"?>
+<Document xmlns="urn:iso:std:iso:20022:tech:xsd:pain.001.001.09">
+  <CstmrCdtTrfInitn>
+    <GrpHdr>
+      <MsgId>WAGES-2026-11</MsgId><CreDtTm>2026-11-23T08:15:00+08:00</CreDtTm>
+      <NbOfTxs>2</NbOfTxs><CtrlSum>8200.50</CtrlSum>
+      <InitgPty><Nm>青神县竹编专业合作社</Nm></InitgPty>
+    </GrpHdr>
+    <PmtInf>
+      <PmtInfId>WAGES-2026-11-A</PmtInfId><PmtMtd>TRF</PmtMtd><NbOfTxs>2</NbOfTxs><CtrlSum>8200.5</CtrlSum>
+      <PmtTpInf><CtgyPurp><Cd>SALA</Cd></CtgyPurp></PmtTpInf>
+      <ReqdExctnDt><Dt>2026-11-24</Dt></ReqdExctnDt>
+      <Dbtr><Nm>青神县竹编专业合作社</Nm></Dbtr>
+      <DbtrAcct><Id><Othr><Id>6200010000000017</Id></Othr></Id><Ccy>CNY</Ccy></DbtrAcct>
+      <DbtrAgt><FinInstnId><ClrSysMmbId><ClrSysId><Cd>CNAPS</Cd></ClrSysId><MmbId>402651000011</MmbId></ClrSysMmbId></FinInstnId></DbtrAgt>
+      <CdtTrfTxInf>
+        <PmtId><InstrId>1</InstrId><EndToEndId>W-1</EndToEndId></PmtId>
+        <Amt><InstdAmt Ccy="CNY">4200.50</InstdAmt></Amt>
+        <Cdtr><Nm>王小丫</Nm></Cdtr>
+        <CdtrAcct><Id><Othr><Id>6200010000000025</Id></Othr></Id></CdtrAcct>
+        <RmtInf><Ustrd>十一月工资 &amp; 补贴</Ustrd></RmtInf>
+      </CdtTrfTxInf>
+      <CdtTrfTxInf>
+        <PmtId><InstrId>2</InstrId><EndToEndId>W-2</EndToEndId></PmtId>
+        <Amt><InstdAmt Ccy="CNY">4000</InstdAmt></Amt>
+        <CdtrAgt><FinInstnId><BICFI>PCBCCNBJSCX</BICFI></FinInstnId></CdtrAgt>
+        <Cdtr><Nm>𠮷田 and O'Neil</Nm></Cdtr>
+        <CdtrAcct><Id><IBAN>GB29NWBK60161331926819</IBAN></Id></CdtrAcct>
+      </CdtTrfTxInf>
+    </PmtInf>
+  </CstmrCdtTrfInitn>
+</Document>
+"#;
+
+const CLEARED: &str = r#"<Document xmlns="urn:iso:std:iso:20022:tech:xsd:pacs.008.001.08"><FIToFICstmrCdtTrf>
+  <GrpHdr><MsgId>CLR-77</MsgId><CreDtTm>2026-11-23T10:00:00Z</CreDtTm><NbOfTxs>2</NbOfTxs>
+    <TtlIntrBkSttlmAmt Ccy="CNY">150.00</TtlIntrBkSttlmAmt><IntrBkSttlmDt>2026-11-23</IntrBkSttlmDt>
+    <SttlmInf><SttlmMtd>CLRG</SttlmMtd></SttlmInf></GrpHdr>
+  <CdtTrfTxInf><PmtId><EndToEndId>NOTPROVIDED</EndToEndId><TxId>T1</TxId></PmtId>
+    <IntrBkSttlmAmt Ccy="CNY">100.00</IntrBkSttlmAmt><ChrgBr>SLEV</ChrgBr>
+    <Dbtr><Nm>李雷</Nm></Dbtr><DbtrAcct><Id><Othr><Id>1001</Id></Othr></Id></DbtrAcct>
+    <DbtrAgt><FinInstnId><BICFI>PCBCCNBJ</BICFI></FinInstnId></DbtrAgt>
+    <CdtrAgt><FinInstnId><BICFI>ABOCCNBJ</BICFI></FinInstnId></CdtrAgt>
+    <Cdtr><Nm>韩梅梅</Nm></Cdtr><CdtrAcct><Id><Othr><Id>2001</Id></Othr></Id></CdtrAcct></CdtTrfTxInf>
+  <CdtTrfTxInf><PmtId><EndToEndId>NOTPROVIDED</EndToEndId><TxId>T2</TxId></PmtId>
+    <IntrBkSttlmAmt Ccy="CNY">50.00</IntrBkSttlmAmt><ChrgBr>SHAR</ChrgBr>
+    <Dbtr><Nm>李雷</Nm></Dbtr><DbtrAcct><Id><Othr><Id>1001</Id></Othr></Id></DbtrAcct>
+    <DbtrAgt><FinInstnId><BICFI>PCBCCNBJ</BICFI></FinInstnId></DbtrAgt>
+    <CdtrAgt><FinInstnId><BICFI>ABOCCNBJ</BICFI></FinInstnId></CdtrAgt>
+    <Cdtr><Nm>韩梅梅</Nm></Cdtr><CdtrAcct><Id><Othr><Id>2001</Id></Othr></Id></CdtrAcct></CdtTrfTxInf>
+</FIToFICstmrCdtTrf></Document>"#;
+
+fn terms() -> DateWindow {
+    DateWindow::on(date(2026, 11, 23))
+}
+
+fn wages(from: &str, to: &str) -> Result<pain001::Initiation, MessageErrors> {
+    assert!(WAGES.contains(from), "{from} is not in the document");
+    pain001::read(WAGES.replacen(from, to, 1).as_bytes(), terms())
+}
+
+fn cleared(from: &str, to: &str) -> Result<pacs008::Transfers, MessageErrors> {
+    assert!(CLEARED.contains(from), "{from} is not in the document");
+    pacs008::read(CLEARED.replacen(from, to, 1).as_bytes(), terms())
+}
+
+fn assert_error(errors: &MessageErrors, code: MessageErrorCode, path: &str) {
+    assert!(
+        errors.listed().iter().any(|violation| violation.code == code && violation.path.ends_with(path)),
+        "{code} at {path} is not in: {errors}"
+    );
+}
+
+#[test]
+fn parses_valid_messages() {
+    let message = wages("W-1", "W-1").unwrap();
+    assert!(message.is_fully_valid());
+    let batch = &message.instructions[0];
+    assert_eq!((batch.debtor.name.as_deref(), batch.transfers.len()), (Some("青神县竹编专业合作社"), 2));
+    assert_eq!(batch.transfers[0].amount.to_string(), "4200.50 CNY");
+    assert_eq!(batch.transfers[0].creditor.name.as_deref(), Some("王小丫"));
+    assert_eq!(batch.transfers[0].remittance, ["十一月工资 & 补贴"]);
+    assert_eq!(batch.transfers[1].creditor.name.as_deref(), Some("𠮷田 and O'Neil"));
+    let message = cleared("T1", "T1").unwrap();
+    assert_eq!((message.transfers.len(), message.rejected.len()), (2, 0));
+    assert_eq!(message.transfers[1].settled_on, date(2026, 11, 23));
+}
+
+#[test]
+fn rejects_unsafe_xml() {
+    let laughs =
+        "<!DOCTYPE d [<!ENTITY a \"ha\"><!ENTITY b \"&a;&a;&a;\"><!ENTITY c \"&b;&b;&b;\">]>\n<Document";
+    let external = "<!DOCTYPE d [<!ENTITY x SYSTEM \"file:///etc/passwd\">]>\n<Document";
+    let deep = format!("{}W-1{}", "<a>".repeat(40), "</a>".repeat(40));
+    let attributes: Vec<_> = (0..33).map(|n| format!("a{n}=\"\"")).collect();
+    let attributes = format!("<MsgId {}>", attributes.join(" "));
+    let cases: &[(&str, &str, MessageErrorCode)] = &[
+        ("<Document", laughs, MessageErrorCode::XmlForbidden),
+        ("<Document", external, MessageErrorCode::XmlForbidden),
+        ("<Document", "<!doctype d><Document", MessageErrorCode::XmlForbidden),
+        ("<Document", "<?xml-stylesheet href=\"x\"?><Document", MessageErrorCode::XmlForbidden),
+        ("W-1", "&x;", MessageErrorCode::XmlForbidden),
+        ("W-1", "&#0;", MessageErrorCode::XmlMalformed),
+        ("W-1", "&#xFFFE;", MessageErrorCode::XmlMalformed),
+        ("W-1", "&", MessageErrorCode::XmlMalformed),
+        ("W-1", "\u{1}", MessageErrorCode::XmlMalformed),
+        ("W-1", &deep, MessageErrorCode::XmlTooLarge),
+        ("<MsgId>", &attributes, MessageErrorCode::XmlTooLarge),
+        ("<GrpHdr>", "<?xml version=\"1.0\"?><GrpHdr>", MessageErrorCode::XmlMalformed),
+        ("UTF-8", "GB18030", MessageErrorCode::XmlEncoding),
+        ("version=\"1.0\"", "version=\"1.1\"", MessageErrorCode::XmlMalformed),
+        ("</Document>", "", MessageErrorCode::XmlMalformed),
+        ("</Document>", "</Document><Document/>", MessageErrorCode::XmlMalformed),
+        ("</Document>", "</Document>text", MessageErrorCode::XmlMalformed),
+        ("</GrpHdr>", "</PmtInf>", MessageErrorCode::XmlMalformed),
+        ("Ccy=\"CNY\"", "Ccy=\"CNY\" Ccy=\"USD\"", MessageErrorCode::XmlMalformed),
+        ("pain.001.001.09", "pain.001.001.03", MessageErrorCode::MessageUnexpected),
+        ("<MsgId>", "<MsgId xmlns=\"urn:other\">", MessageErrorCode::MessageUnexpected),
+        ("xmlns=", "xmlns:x=", MessageErrorCode::MessageUnexpected),
+    ];
+    for (from, to, code) in cases {
+        assert_error(&wages(from, to).expect_err(to), *code, "");
+    }
+    assert_eq!(xml::parse(&[0xff, 0xfe, 0x3c]).unwrap_err().listed()[0].code, MessageErrorCode::XmlEncoding);
+    assert_eq!(
+        xml::parse(&vec![b' '; xml::BYTES_MAX + 1]).unwrap_err().listed()[0].code,
+        MessageErrorCode::XmlTooLarge
+    );
+    let many = format!("<a xmlns=\"u\">{}</a>", "<b/>".repeat(xml::ELEMENTS_MAX));
+    assert_eq!(xml::parse(many.as_bytes()).unwrap_err().listed()[0].code, MessageErrorCode::XmlTooLarge);
+    // Errors for these empty elements would amplify memory use a hundredfold.
+    let empty = "<PmtInf/>".repeat(dujiang_bank_domain::messages::TRANSFERS_MAX + 1);
+    assert_error(
+        &wages("<PmtInf>", &format!("{empty}<PmtInf>")).unwrap_err(),
+        MessageErrorCode::XmlTooLarge,
+        "/Document",
+    );
+    // Errors must truncate long element names.
+    let long = "x".repeat(1 << 20);
+    for (from, to) in [("<MsgId>", format!("<{long}/><MsgId>")), ("</GrpHdr>", format!("</{long}>"))] {
+        let errors = wages(from, &to).unwrap_err();
+        assert!(errors.to_string().len() < 1_000, "{}", errors.to_string().len());
+    }
+    for nothing in ["", " ", "<!-- -->", "<a", "plain"] {
+        assert!(pain001::read(nothing.as_bytes(), terms()).is_err(), "{nothing}");
+    }
+}
+
+#[test]
+fn accepts_equivalent_xml_syntax() {
+    let prefixed = WAGES
+        .replace("</", "</p:")
+        .replace('<', "<p:")
+        .replace("<p:/p:", "</p:")
+        .replace("<p:?xml", "<?xml")
+        .replace("xmlns=", "xmlns:p=");
+    assert_eq!(pain001::read(prefixed.as_bytes(), terms()), wages("W-1", "W-1"));
+    let dressed = WAGES.replace("王小丫", "<!-- who --><![CDATA[王小丫]]>").replace(
+        "<Document ",
+        "<Document xmlns:xsi=\"http://www.w3.org/2001/XMLSchema-instance\" xsi:schemaLocation=\"a b\" ",
+    );
+    assert_eq!(pain001::read(format!("\u{feff}{dressed}").as_bytes(), terms()), wages("W-1", "W-1"));
+}
+
+#[test]
+fn header_error_rejects_message() {
+    let cases = [
+        (
+            "<NbOfTxs>2</NbOfTxs><CtrlSum>8200.50",
+            "<NbOfTxs>3</NbOfTxs><CtrlSum>8200.50",
+            MessageErrorCode::CountMismatch,
+            "GrpHdr/NbOfTxs",
+        ),
+        ("8200.50", "8200.51", MessageErrorCode::SumMismatch, "GrpHdr/CtrlSum"),
+        ("8200.50", "8200.500000001", MessageErrorCode::SumMismatch, "GrpHdr/CtrlSum"),
+        ("8200.50", "8.2e3", MessageErrorCode::ValueNumber, "GrpHdr/CtrlSum"),
+        ("<MsgId>WAGES-2026-11</MsgId>", "", MessageErrorCode::ElementMissing, "GrpHdr/MsgId"),
+        ("<MsgId>WAGES-2026-11</MsgId>", "<MsgId> </MsgId>", MessageErrorCode::ValueEmpty, "GrpHdr/MsgId"),
+        (
+            "<MsgId>WAGES-2026-11",
+            "<MsgId>123456789012345678901234567890123456",
+            MessageErrorCode::ValueTooLong,
+            "GrpHdr/MsgId",
+        ),
+        ("<MsgId>", "<MsgID>1</MsgID><MsgId>", MessageErrorCode::ElementUnknown, "GrpHdr/MsgID"),
+        ("<MsgId>", "<MsgId>0</MsgId><MsgId>", MessageErrorCode::ElementRepeated, "GrpHdr/MsgId"),
+        ("<MsgId>", "<NbOfTxs>2</NbOfTxs><MsgId>", MessageErrorCode::ElementMisplaced, "GrpHdr/MsgId"),
+        ("<MsgId>", "<MsgId lang=\"zh\">", MessageErrorCode::AttributeUnknown, "GrpHdr/MsgId"),
+        ("08:15:00+08:00", "25:15:00+08:00", MessageErrorCode::ValueDate, "GrpHdr/CreDtTm"),
+        ("<GrpHdr>", "<GrpHdr>text", MessageErrorCode::ElementContent, "/GrpHdr"),
+        ("<InitgPty><Nm>", "<InitgPty><Nm><b/>", MessageErrorCode::ElementContent, "InitgPty/Nm"),
+        ("<InitgPty>", "<InitgPty><CtctDtls/>", MessageErrorCode::ElementUnsupported, "InitgPty/CtctDtls"),
+    ];
+    for (from, to, code, path) in cases {
+        assert_error(&wages(from, to).expect_err(to), code, path);
+    }
+}
+
+#[test]
+fn instruction_error_rejects_batch() {
+    let cases = [
+        ("<PmtMtd>TRF", "<PmtMtd>CHK", MessageErrorCode::ValueCode, "PmtInf[1]/PmtMtd"),
+        ("<CtrlSum>8200.5<", "<CtrlSum>8200<", MessageErrorCode::SumMismatch, "PmtInf[1]/CtrlSum"),
+        ("<Dt>2026-11-24", "<Dt>2026-11-22", MessageErrorCode::DatePast, "PmtInf[1]/ReqdExctnDt"),
+        ("<Dt>2026-11-24", "<Dt>2028-11-24", MessageErrorCode::DateTooFar, "PmtInf[1]/ReqdExctnDt"),
+        ("<Dt>2026-11-24", "<Dt>2026-11-31", MessageErrorCode::ValueDate, "PmtInf[1]/ReqdExctnDt/Dt"),
+        ("<Ccy>CNY", "<Ccy>ABC", MessageErrorCode::CurrencyUnknown, "DbtrAcct/Ccy"),
+        ("402651000011", "40265100001", MessageErrorCode::AgentIdentifier, "ClrSysMmbId/MmbId"),
+        (
+            "<Dbtr><Nm>青神县竹编专业合作社</Nm></Dbtr>",
+            "",
+            MessageErrorCode::ElementMissing,
+            "PmtInf[1]/Dbtr",
+        ),
+    ];
+    for (from, to, code, path) in cases {
+        let message = wages(from, to).expect(to);
+        assert_eq!((message.instructions.len(), message.rejected.len()), (0, 1), "{to}");
+        assert_error(&message.rejected[0].errors, code, path);
+        assert_eq!(message.rejected[0].transfers, 2);
+    }
+}
+
+#[test]
+fn transfer_error_rejects_only_transfer() {
+    let cases = [
+        ("4200.50<", "4200.500<", MessageErrorCode::AmountDecimals, "Amt/InstdAmt"),
+        ("GB29", "GB30", MessageErrorCode::AccountCheckDigits, "CdtrAcct/Id/IBAN"),
+        ("PCBCCNBJSCX", "PCBCCNBJS", MessageErrorCode::AgentIdentifier, "FinInstnId/BICFI"),
+        ("<BICFI>PCBCCNBJSCX</BICFI>", "", MessageErrorCode::AgentIdentifier, "CdtrAgt/FinInstnId"),
+        (
+            "<EndToEndId>W-2",
+            "<EndToEndId>W-1",
+            MessageErrorCode::IdentifierDuplicate,
+            "CdtTrfTxInf[2]/PmtId/EndToEndId",
+        ),
+        ("<InstrId>2", "<InstrId>1", MessageErrorCode::IdentifierDuplicate, "CdtTrfTxInf[2]/PmtId/InstrId"),
+        (
+            "<EndToEndId>W-2</EndToEndId>",
+            "",
+            MessageErrorCode::ElementMissing,
+            "CdtTrfTxInf[2]/PmtId/EndToEndId",
+        ),
+        ("<Nm>王小丫</Nm>", "", MessageErrorCode::ElementMissing, "CdtTrfTxInf[1]/Cdtr/Nm"),
+        ("<Ustrd>", "<Strd/><Ustrd>", MessageErrorCode::ElementUnsupported, "RmtInf/Strd"),
+        (
+            "<Amt><InstdAmt Ccy=\"CNY\">4000",
+            "<ChrgBr>DEBT</ChrgBr><Amt><InstdAmt Ccy=\"CNY\">4000",
+            MessageErrorCode::ElementMisplaced,
+            "CdtTrfTxInf[2]/Amt",
+        ),
+        (
+            "<Amt><InstdAmt Ccy=\"CNY\">4000",
+            "<Amt><InstdAmt>4000",
+            MessageErrorCode::AttributeMissing,
+            "Amt/InstdAmt",
+        ),
+        (
+            "<Amt><InstdAmt Ccy=\"CNY\">4000",
+            "<Amt><InstdAmt Ccy=\"cny\">4000",
+            MessageErrorCode::CurrencyUnknown,
+            "Amt/InstdAmt",
+        ),
+        (
+            "<Amt><InstdAmt Ccy=\"CNY\">4000",
+            "<PmtTpInf><InstrPrty>HIGH</InstrPrty></PmtTpInf><Amt><InstdAmt Ccy=\"CNY\">4000",
+            MessageErrorCode::RuleBroken,
+            "CdtTrfTxInf[2]/PmtTpInf",
+        ),
+        (
+            "<InstrId>2",
+            "<UETR>6f9619ff-8b86-d011-b42d-00cf4fc964ff</UETR><InstrId>2",
+            MessageErrorCode::ValuePattern,
+            "PmtId/UETR",
+        ),
+    ];
+    for (from, to, code, path) in cases {
+        let message = wages(from, to).expect(to);
+        let batch = &message.instructions[0];
+        assert_eq!((batch.transfers.len(), batch.rejected.len()), (1, 1), "{to}");
+        assert_error(&batch.rejected[0].errors, code, path);
+    }
+    // Adjust the control sums to isolate the zero amount.
+    let zero = WAGES.replace(">4000<", ">0<").replace("8200.50", "4200.50").replace("8200.5", "4200.5");
+    let message = pain001::read(zero.as_bytes(), terms()).unwrap();
+    assert_error(
+        &message.instructions[0].rejected[0].errors,
+        MessageErrorCode::AmountZero,
+        "CdtTrfTxInf[2]/Amt/InstdAmt",
+    );
+}
+
+#[test]
+fn malformed_amount_fails_control_sum() {
+    assert_error(&wages(">4000<", ">4 000<").unwrap_err(), MessageErrorCode::SumMismatch, "GrpHdr/CtrlSum");
+}
+
+#[test]
+fn validates_pacs008_rules() {
+    let whole = [
+        ("150.00", "150.01", MessageErrorCode::SumMismatch, "GrpHdr/TtlIntrBkSttlmAmt"),
+        ("\"CNY\">50.00", "\"USD\">50.00", MessageErrorCode::CurrencyMixed, "GrpHdr/TtlIntrBkSttlmAmt"),
+        ("<NbOfTxs>2", "<NbOfTxs>1", MessageErrorCode::CountMismatch, "GrpHdr/NbOfTxs"),
+        (
+            "CLRG</SttlmMtd>",
+            "CLRG</SttlmMtd><SttlmAcct><Id><Othr><Id>1</Id></Othr></Id></SttlmAcct>",
+            MessageErrorCode::RuleBroken,
+            "SttlmInf/SttlmAcct",
+        ),
+        (
+            "CLRG</SttlmMtd>",
+            "INDA</SttlmMtd><ClrSys><Cd>CNP</Cd></ClrSys>",
+            MessageErrorCode::RuleBroken,
+            "SttlmInf/ClrSys",
+        ),
+        ("CLRG</SttlmMtd>", "COVE</SttlmMtd>", MessageErrorCode::ValueCode, "SttlmInf/SttlmMtd"),
+        ("2026-11-23<", "2028-11-23<", MessageErrorCode::DateTooFar, "GrpHdr/IntrBkSttlmDt"),
+    ];
+    for (from, to, code, path) in whole {
+        assert_error(&cleared(from, to).expect_err(to), code, path);
+    }
+    let alone = [
+        ("T2", "T1", MessageErrorCode::IdentifierDuplicate, "CdtTrfTxInf[2]/PmtId/TxId"),
+        ("<ChrgBr>SLEV</ChrgBr>", "", MessageErrorCode::ElementMissing, "CdtTrfTxInf[1]/ChrgBr"),
+        (
+            "<ChrgBr>SLEV",
+            "<InstdAmt Ccy=\"USD\">14.00</InstdAmt><ChrgBr>SLEV",
+            MessageErrorCode::CurrencyMixed,
+            "InstdAmt",
+        ),
+        (
+            "<ChrgBr>SLEV",
+            "<XchgRate>7.1</XchgRate><ChrgBr>SLEV",
+            MessageErrorCode::ElementUnsupported,
+            "XchgRate",
+        ),
+        ("<ChrgBr>SLEV", "<ChrgBr>ALL", MessageErrorCode::ValueCode, "ChrgBr"),
+    ];
+    for (from, to, code, path) in alone {
+        let message = cleared(from, to).expect(to);
+        assert_eq!((message.transfers.len(), message.rejected.len()), (1, 1), "{to}");
+        assert_error(&message.rejected[0].errors, code, path);
+    }
+    let late = CLEARED.replacen("<IntrBkSttlmDt>2026-11-23</IntrBkSttlmDt>", "", 1);
+    let message = pacs008::read(late.as_bytes(), terms()).unwrap();
+    assert_eq!(message.rejected.len(), 2, "no day of settlement anywhere");
+}
+
+#[test]
+fn pacs008_allows_only_duplicate_end_to_end_ids() {
+    let uetr = "<UETR>6f9619ff-8b86-4011-b42d-00cf4fc964ff</UETR>";
+    let (first, second) = (format!("<TxId>T1</TxId>{uetr}"), format!("<TxId>T2</TxId>{uetr}"));
+    let cases = [
+        ("<EndToEndId>SALARY</EndToEndId>", "<TxId>T1</TxId>", "<TxId>T2</TxId>", None),
+        ("<EndToEndId>SALARY</EndToEndId>", "<TxId>T1</TxId>", "<TxId>T1</TxId>", Some("PmtId/TxId")),
+        ("<EndToEndId>SALARY</EndToEndId>", &first, &second, Some("PmtId/UETR")),
+        (
+            "<InstrId>1</InstrId><EndToEndId>SALARY</EndToEndId>",
+            "<TxId>T1</TxId>",
+            "<TxId>T2</TxId>",
+            Some("PmtId/InstrId"),
+        ),
+    ];
+    for (same, first, second, violation) in cases {
+        let document = CLEARED
+            .replace("<EndToEndId>NOTPROVIDED</EndToEndId>", same)
+            .replace("<TxId>T1</TxId>", first)
+            .replace("<TxId>T2</TxId>", second);
+        let message = pacs008::read(document.as_bytes(), terms()).unwrap();
+        assert_eq!(message.rejected.len(), usize::from(violation.is_some()), "{same}{first} and {second}");
+        if let Some(path) = violation {
+            assert_error(&message.rejected[0].errors, MessageErrorCode::IdentifierDuplicate, path);
+            continue;
+        }
+        let written = pacs008::write(&message).unwrap();
+        assert_eq!(pacs008::read(&written, terms()).unwrap(), message, "round trip");
+    }
+}
+
+#[test]
+fn rejects_every_invalid_transfer() {
+    let transfer = |n: usize| {
+        let iban = if n.is_multiple_of(2) { "GB29NWBK60161331926819" } else { "GB30NWBK60161331926819" };
+        format!(
+            "<CdtTrfTxInf><PmtId><EndToEndId>E{n}</EndToEndId></PmtId><Amt><InstdAmt Ccy=\"CNY\">1</InstdAmt></Amt>\
+             <Cdtr><Nm>某</Nm></Cdtr><CdtrAcct><Id><IBAN>{iban}</IBAN></Id></CdtrAcct></CdtTrfTxInf>"
+        )
+    };
+    let (head, rest) = WAGES.split_once("<CdtTrfTxInf>").unwrap();
+    let (_, tail) = rest.rsplit_once("</CdtTrfTxInf>").unwrap();
+    let document = |count: usize| {
+        let transfers: String = (0..count).map(transfer).collect();
+        format!("{head}{transfers}{tail}")
+            .replace("<NbOfTxs>2<", &format!("<NbOfTxs>{count}<"))
+            .replace("8200.50", &count.to_string())
+            .replace("8200.5", &count.to_string())
+    };
+    let message = pain001::read(document(400).as_bytes(), terms()).unwrap();
+    let batch = &message.instructions[0];
+    assert_eq!((batch.transfers.len(), batch.rejected.len()), (200, 200));
+    assert!(batch.rejected.iter().all(|rejected| rejected.index % 2 == 1));
+    let much = document(dujiang_bank_domain::messages::TRANSFERS_MAX + 1);
+    assert_error(
+        &pain001::read(much.as_bytes(), terms()).unwrap_err(),
+        MessageErrorCode::XmlTooLarge,
+        "/Document",
+    );
+}
+
+fn stamp() -> GroupHeader {
+    GroupHeader {
+        message_id: "ANSWER-1".into(),
+        created: IsoDateTime::china(date(2026, 11, 23).at(9, 0, 0, 0)),
+    }
+}
+
+#[test]
+fn reports_status_per_transfer() {
+    let message = wages("GB29", "GB30").unwrap();
+    let report = Report::to_customer(stamp(), &message, |_, _| Outcome {
+        reference: Some("posting".into()),
+        ..Outcome::plain(Status::Settled)
+    });
+    let response = status::read_pain002(&report.write_pain002().unwrap()).unwrap();
+    assert_eq!(response, report);
+    assert_eq!((response.status, response.original.transfers), (Some(Status::PartiallyAccepted), Some(2)));
+    let transfers = &response.instructions[0].transfers;
+    assert_eq!(transfers[0].outcome.status, Status::Settled);
+    assert_eq!(transfers[0].outcome.reference.as_deref(), Some("posting"));
+    assert_eq!(
+        (transfers[1].end_to_end_id.as_deref(), transfers[1].outcome.status),
+        (Some("W-2"), Status::Rejected)
+    );
+    let reason = &transfers[1].outcome.reasons[0];
+    assert_eq!(reason.code, Some(dujiang_bank_domain::messages::common::CodeChoice::Code("AC01".into())));
+    assert!(reason.lines.concat().contains("account.check_digits"), "{reason:?}");
+    assert!(!reason.lines.concat().contains("NWBK"), "an account number is not repeated");
+
+    let message = cleared("<ChrgBr>SLEV</ChrgBr>", "").unwrap();
+    let report = Report::to_bank(stamp(), &message, |_| Outcome::plain(Status::InProcess));
+    let response = status::read_pacs002(&report.write_pacs002().unwrap()).unwrap();
+    assert_eq!(response, report);
+    let actual: Vec<_> =
+        response.transfers.iter().map(|t| (t.transaction_id.as_deref(), t.outcome.status)).collect();
+    assert_eq!(actual, [(Some("T2"), Status::InProcess), (Some("T1"), Status::Rejected)]);
+    assert!(report.write_pain002().is_err());
+}
+
+#[test]
+fn reports_message_rejection() {
+    for (document, id) in
+        [(WAGES.replace("8200.50", "1"), "WAGES-2026-11"), ("no message".into(), "NOTPROVIDED")]
+    {
+        let errors = pain001::read(document.as_bytes(), terms()).unwrap_err();
+        let original = OriginalMessage::peek(document.as_bytes(), pain001::NAME);
+        assert_eq!(original.message_id, id);
+        let report = Report::rejection(stamp(), original, &errors);
+        let response = status::read_pain002(&report.write_pain002().unwrap()).unwrap();
+        assert_eq!((response.status, response == report), (Some(Status::Rejected), true));
+    }
+}
+
+#[test]
+fn debug_redacts_personal_data() {
+    let with_id = WAGES.replace(
+        "<Nm>王小丫</Nm>",
+        "<Nm>王小丫</Nm><Id><PrvtId><Othr><Id>11010519491231002X</Id></Othr></PrvtId></Id>",
+    );
+    let message = pain001::read(with_id.as_bytes(), terms()).unwrap();
+    let printed = format!("{message:?} {:?}", xml::parse(with_id.as_bytes()).unwrap());
+    for secret in ["11010519491231002X", "6200010000000025", "GB29NWBK60161331926819"] {
+        assert!(!printed.contains(secret), "{secret} in {printed}");
+    }
+}
+
+#[test]
+fn error_codes_are_unique_and_complete() {
+    let mut texts: Vec<_> = MessageErrorCode::ALL.iter().map(|code| code.as_str()).collect();
+    texts.sort_unstable();
+    texts.dedup();
+    assert_eq!(texts.len(), MessageErrorCode::ALL.len());
+    assert!(MessageErrorCode::ALL.iter().all(|code| code.reason().len() == 4 && !code.remedy().is_empty()));
+}

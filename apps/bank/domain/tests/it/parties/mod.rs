@@ -1,0 +1,4 @@
+//! Integration tests of `dujiang-bank-parties`.
+
+mod relations;
+mod states;

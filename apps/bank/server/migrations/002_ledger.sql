@@ -1,0 +1,256 @@
+-- The double-entry ledger: business day, postings, entries and accounts.
+-- Invariants are checked once per statement, because one statement writes hundreds of postings.
+
+-- Numbers entries and events. Allocated while the accounts are locked, so numbers increase within each account.
+CREATE SEQUENCE entry_number;
+-- The 12-digit serial part of account numbers.
+CREATE SEQUENCE account_serial MINVALUE 1 MAXVALUE 999999999999;
+
+-- A posting is also the idempotency record of its key. It has no foreign keys: its accounts are locked when it is
+-- decided, and apply_entries() checks its entries.
+CREATE TABLE postings (
+    posting uuid PRIMARY KEY, -- time-ordered
+    kind text COLLATE "C" NOT NULL,
+    state text COLLATE "C" NOT NULL CHECK (state IN ('completed', 'in_transit', 'reversed')),
+    account text COLLATE "C" NOT NULL,
+    to_account text COLLATE "C",
+    amount_minor bigint NOT NULL CHECK (amount_minor > 0),
+    currency text COLLATE "C" NOT NULL,
+    text text NOT NULL,
+    idempotency_key text COLLATE "C" UNIQUE,
+    -- The counterparty's posting or payment.
+    peer_posting uuid,
+    reverses uuid,
+    -- The counterparty's rejection code.
+    reason text,
+    booking_day date NOT NULL,
+    value_day date NOT NULL,
+    first_entry bigint NOT NULL,
+    last_entry bigint NOT NULL CHECK (last_entry > first_entry),
+    -- The time of writing, not of the transaction's start, so it increases within each account.
+    created_at timestamptz NOT NULL DEFAULT clock_timestamp(),
+    CONSTRAINT peer_required
+        CHECK ((kind IN ('transfer_in', 'payment_in', 'payment_settled')) = (peer_posting IS NOT NULL)),
+    -- A fee names an original only if it is a refund.
+    CONSTRAINT original_required
+        CHECK (kind = 'fee' OR (kind IN ('reversal', 'transit_return', 'payment_return')) = (reverses IS NOT NULL)),
+    CONSTRAINT only_outgoing_in_transit CHECK (state <> 'in_transit' OR kind IN ('transfer_out', 'payment_out'))
+) WITH (fillfactor = 85);
+-- These prevent double credits and double reversals.
+CREATE UNIQUE INDEX postings_by_peer ON postings (peer_posting) WHERE peer_posting IS NOT NULL;
+CREATE UNIQUE INDEX postings_by_reversed ON postings (reverses) WHERE reverses IS NOT NULL;
+CREATE TRIGGER postings_no_delete BEFORE DELETE OR TRUNCATE ON postings
+    FOR EACH STATEMENT EXECUTE FUNCTION reject_change('reverse the posting');
+
+-- Partitioned by business day.
+CREATE TABLE entries (
+    entry bigint NOT NULL,
+    posting uuid NOT NULL,
+    booking_day date NOT NULL,
+    -- An account number, or the name of an internal account such as cash.
+    account text COLLATE "C" NOT NULL,
+    -- Positive for a credit.
+    amount_minor bigint NOT NULL CHECK (amount_minor <> 0),
+    currency text COLLATE "C" NOT NULL,
+    -- Null for internal accounts: a balance row would be locked by every posting.
+    balance_after bigint,
+    value_day date NOT NULL,
+    -- Explicit general ledger key: member/branch/code.
+    gl text COLLATE "C",
+    -- Without an explicit key, the key derived from the account; saves a lookup when summing a day.
+    default_gl text COLLATE "C",
+    PRIMARY KEY (entry, booking_day),
+    CHECK ((balance_after IS NULL) = (account >= 'a')),
+    CONSTRAINT value_day_within_31_days CHECK (value_day <= booking_day + 31)
+) PARTITION BY RANGE (booking_day);
+CREATE INDEX entries_by_account ON entries (account, entry);
+-- End-of-day processing must find the few back-valued and forward-valued entries.
+CREATE INDEX entries_valued_before ON entries (account) WHERE value_day < booking_day;
+CREATE INDEX entries_valued_after ON entries (account) WHERE value_day > booking_day;
+CREATE TRIGGER entries_append_only BEFORE UPDATE OR DELETE OR TRUNCATE ON entries
+    FOR EACH STATEMENT EXECUTE FUNCTION reject_change('post a correction');
+
+CREATE TABLE business_day (
+    only_row boolean PRIMARY KEY DEFAULT true CHECK (only_row),
+    -- The open day, on which postings are booked.
+    day date NOT NULL,
+    -- End-of-day progress of the previous day; null once it is closed.
+    closing jsonb,
+    -- Entries up to this number are in gl_aggregates, unless their day is closed.
+    aggregated_through bigint NOT NULL DEFAULT 0
+);
+CREATE TRIGGER business_day_requires_closing BEFORE UPDATE OF day ON business_day
+    FOR EACH ROW WHEN (OLD.closing IS NOT NULL)
+    EXECUTE FUNCTION reject_change('close the previous day before the next cut-off');
+
+-- Creates a day's partition if it is missing. Attaching a separate table does not block postings.
+CREATE FUNCTION create_entries_partition(target date) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    part text := 'entries_' || to_char(target, 'YYYYMMDD');
+BEGIN
+    IF to_regclass(part) IS NOT NULL THEN
+        RETURN;
+    END IF;
+    PERFORM pg_advisory_xact_lock(1684826988, 1);
+    IF to_regclass(part) IS NOT NULL THEN
+        RETURN;
+    END IF;
+    EXECUTE format('CREATE TABLE %I (LIKE entries INCLUDING CONSTRAINTS)', part);
+    EXECUTE format('ALTER TABLE entries ATTACH PARTITION %I FOR VALUES FROM (%L) TO (%L)', part, target, target + 1);
+    -- Statement triggers of the parent do not fire for direct changes to a partition.
+    EXECUTE format('CREATE TRIGGER no_direct_change BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON %I
+        FOR EACH STATEMENT EXECUTE FUNCTION reject_change(''insert through the parent table'')', part);
+END
+$$;
+
+-- Waits for transactions that book on the previous day, then creates partitions a week ahead.
+CREATE FUNCTION open_business_day() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    PERFORM pg_advisory_xact_lock(1684826988, 2);
+    PERFORM create_entries_partition(NEW.day + ahead) FROM generate_series(0, 7) AS ahead;
+    RETURN NEW;
+END
+$$;
+CREATE TRIGGER open_business_day BEFORE INSERT OR UPDATE OF day ON business_day
+    FOR EACH ROW EXECUTE FUNCTION open_business_day();
+
+-- Returns the open day and holds it open until the transaction ends.
+CREATE FUNCTION booking_day() RETURNS date LANGUAGE plpgsql AS $$
+DECLARE
+    open date;
+BEGIN
+    PERFORM pg_advisory_xact_lock_shared(1684826988, 2);
+    -- Assign the transaction ID before any entry number: the visibility barrier relies on this order.
+    PERFORM pg_current_xact_id();
+    SELECT day INTO STRICT open FROM business_day;
+    PERFORM create_entries_partition(open);
+    RETURN open;
+END
+$$;
+
+-- Balance updates must stay HOT: no index covers a balance, and half of each page is free.
+CREATE TABLE accounts (
+    account text COLLATE "C" PRIMARY KEY,
+    customer text COLLATE "C" NOT NULL REFERENCES customers,
+    currency text COLLATE "C" NOT NULL,
+    -- The lowest permitted balance.
+    limit_minor bigint NOT NULL,
+    balance_minor bigint NOT NULL DEFAULT 0,
+    -- Sum of the open holds.
+    held_minor bigint NOT NULL DEFAULT 0 CHECK (held_minor >= 0),
+    member text COLLATE "C" NOT NULL DEFAULT '0001',
+    branch text COLLATE "C" NOT NULL DEFAULT '0001',
+    product text COLLATE "C" NOT NULL DEFAULT 'personal-current',
+    product_version integer NOT NULL DEFAULT 1,
+    state text COLLATE "C" NOT NULL DEFAULT 'active',
+    -- Bits: 1 no customer debits, 2 no customer credits, 4 has restrictions (see restrict_accounts).
+    blocks smallint NOT NULL DEFAULT 0,
+    created_at timestamptz NOT NULL DEFAULT now(),
+    opened_on date NOT NULL DEFAULT booking_day(),
+    cohort text COLLATE "C" NOT NULL DEFAULT '',
+    opening_event bigint DEFAULT nextval('entry_number'),
+    CONSTRAINT balance_not_below_limit CHECK (balance_minor >= limit_minor)
+) WITH (fillfactor = 50);
+CREATE INDEX accounts_by_customer ON accounts (customer);
+CREATE INDEX accounts_by_product ON accounts (product, account);
+CREATE UNIQUE INDEX accounts_by_event ON accounts (opening_event) WHERE opening_event IS NOT NULL;
+-- A trigger, because CHECK constraints would be evaluated on every balance update.
+CREATE TRIGGER accounts_validate BEFORE INSERT OR UPDATE OF account, currency, limit_minor, cohort, state, blocks ON accounts
+    FOR EACH ROW WHEN (octet_length(NEW.account) <> 18 OR NEW.account >= 'a' OR octet_length(NEW.currency) <> 3
+        OR NEW.limit_minor > 0 OR NEW.cohort !~ '^[a-z0-9-]{0,32}$' OR NEW.blocks NOT BETWEEN 0 AND 7
+        OR NEW.state NOT IN ('pending', 'active', 'dormant', 'closing', 'closed'))
+    EXECUTE FUNCTION reject_change('the account is malformed');
+CREATE TRIGGER accounts_open_empty BEFORE INSERT ON accounts
+    FOR EACH ROW WHEN (NEW.balance_minor <> 0 OR NEW.held_minor <> 0)
+    EXECUTE FUNCTION reject_change('open the account with a zero balance');
+CREATE TRIGGER accounts_close_empty BEFORE UPDATE OF state ON accounts
+    FOR EACH ROW WHEN (NEW.state = 'closed' AND (NEW.balance_minor <> 0 OR NEW.held_minor <> 0))
+    EXECUTE FUNCTION reject_change('pay out the balance and end all holds first');
+CREATE TRIGGER accounts_no_reopen BEFORE UPDATE OF state ON accounts
+    FOR EACH ROW WHEN (OLD.state = 'closed' AND NEW.state <> 'closed')
+    EXECUTE FUNCTION reject_change('open a new account');
+CREATE TRIGGER accounts_fixed_gl_key BEFORE UPDATE OF member, branch, product ON accounts
+    FOR EACH ROW WHEN (OLD.member <> NEW.member OR OLD.branch <> NEW.branch
+        OR split_part(OLD.product, '.', 1) <> split_part(NEW.product, '.', 1))
+    EXECUTE FUNCTION reject_change('transfer the balance to a new account');
+CREATE TRIGGER accounts_no_delete BEFORE DELETE OR TRUNCATE ON accounts
+    FOR EACH STATEMENT EXECUTE FUNCTION reject_change('close the account');
+
+-- The member that maintains a customer's record: the registering member, otherwise the member of the first account.
+CREATE FUNCTION home_member(customers) RETURNS text LANGUAGE sql STABLE AS $$
+    SELECT coalesce($1.registered_by, (SELECT member FROM accounts WHERE customer = $1.customer ORDER BY account LIMIT 1))
+$$;
+
+-- Allows a column to be changed only by another trigger.
+CREATE FUNCTION reject_direct_update() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    IF pg_trigger_depth() < 2 THEN
+        RAISE EXCEPTION 'balances change only through entries and holds' USING ERRCODE = 'integrity_constraint_violation';
+    END IF;
+    RETURN NULL;
+END
+$$;
+CREATE TRIGGER accounts_derived_balance BEFORE UPDATE OF balance_minor ON accounts
+    FOR EACH STATEMENT EXECUTE FUNCTION reject_direct_update();
+CREATE TRIGGER accounts_derived_held BEFORE UPDATE OF held_minor ON accounts
+    FOR EACH STATEMENT EXECUTE FUNCTION reject_direct_update();
+
+-- Applies a statement's entries to the balances. Each posting must be complete and sum to zero per currency, and each
+-- account's running balances must form an unbroken chain from its stored balance.
+CREATE FUNCTION apply_entries() RETURNS trigger LANGUAGE plpgsql
+    -- The plan is cached per session, possibly while the tables are small, so force index lookups.
+    SET enable_seqscan = off SET enable_hashjoin = off SET enable_mergejoin = off SET enable_material = off
+    SET random_page_cost = 1 SET jit = off AS $$
+DECLARE
+    broken bigint;
+    target bigint;
+    changed bigint;
+BEGIN
+    IF EXISTS (SELECT FROM added GROUP BY posting, currency HAVING sum(amount_minor) <> 0) THEN
+        RAISE EXCEPTION 'entries of a posting do not sum to zero' USING ERRCODE = 'integrity_constraint_violation';
+    END IF;
+    IF EXISTS (
+        SELECT FROM (
+            SELECT posting, min(entry) AS first, max(entry) AS last, min(booking_day) AS day, max(booking_day) AS to_day
+            FROM added GROUP BY posting
+        ) AS whole LEFT JOIN LATERAL (
+            SELECT first_entry, last_entry, booking_day FROM postings WHERE postings.posting = whole.posting OFFSET 0
+        ) AS posted ON true
+        WHERE (first, last, day, to_day) IS DISTINCT FROM (first_entry, last_entry, booking_day, booking_day)
+    ) THEN
+        RAISE EXCEPTION 'a posting must be inserted with all of its entries'
+            USING ERRCODE = 'integrity_constraint_violation';
+    END IF;
+    WITH chain AS MATERIALIZED (
+        SELECT account, currency, balance_after,
+            first_value(balance_after - amount_minor) OVER along AS before,
+            coalesce(lag(balance_after) OVER along <> balance_after - amount_minor, false) AS breaks,
+            lead(entry) OVER along IS NULL AS is_last
+        FROM added WHERE balance_after IS NOT NULL
+        WINDOW along AS (PARTITION BY account ORDER BY entry)
+    ), moved AS (
+        UPDATE accounts SET balance_minor = chain.balance_after FROM chain
+        WHERE chain.is_last AND accounts.account = chain.account AND accounts.currency = chain.currency
+            AND accounts.balance_minor = chain.before
+        RETURNING 1
+    )
+    SELECT count(*) FILTER (WHERE breaks), count(*) FILTER (WHERE is_last), (SELECT count(*) FROM moved)
+    INTO broken, target, changed FROM chain;
+    IF broken <> 0 OR target <> changed THEN
+        RAISE EXCEPTION 'an entry does not match the balance or currency of its account' USING ERRCODE = 'integrity_constraint_violation';
+    END IF;
+    RETURN NULL;
+END
+$$;
+CREATE TRIGGER entries_apply AFTER INSERT ON entries
+    REFERENCING NEW TABLE AS added FOR EACH STATEMENT EXECUTE FUNCTION apply_entries();
+
+-- Lets the agent estimate transactions at risk as max(entry) / 2; most postings have two entries.
+CREATE TABLE dujiang_transaction_counter (relation name NOT NULL, column_name name NOT NULL, increment bigint NOT NULL);
+INSERT INTO dujiang_transaction_counter VALUES ('entries', 'entry', 2);
+-- The columns that the platform extracts from diverged WAL for loss reports.
+INSERT INTO dujiang_loss_columns (relation, column_name)
+SELECT 'postings', unnest(ARRAY['posting', 'account', 'amount_minor', 'currency', 'idempotency_key', 'kind', 'to_account', 'created_at'])
+UNION ALL SELECT 'entries', unnest(ARRAY['posting', 'account', 'amount_minor', 'currency']);
+
+INSERT INTO business_day (day) VALUES ((now() AT TIME ZONE 'Asia/Shanghai')::date);

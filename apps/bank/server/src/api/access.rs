@@ -1,0 +1,277 @@
+//! The only path from a request handler to the database.
+//!
+//! Handlers cannot extract a [`UnitContext`]. They extract [`Access`], which checks the endpoint's scope, keeps the context
+//! private, and authorizes every read and write ([`crate::policy`]). Every write by an officer becomes a [`Task`], which passes
+//! limits and maker-checker ([`crate::tasks`]).
+
+use std::ops::Deref;
+use std::sync::Arc;
+
+use axum::extract::{FromRequestParts, MatchedPath};
+use dujiang_bank_domain::AccountNumber;
+use dujiang_sdk::{
+    Authenticated, Code, Failure, Rejection, Reply, RequestKey, StoredResponse, Transaction, TransactionBody,
+    UnitContext,
+};
+use http::Uri;
+use http::request::Parts;
+use jiff::civil::Date;
+use tokio_postgres::error::SqlState;
+use uuid::Uuid;
+
+use super::state::ApiState;
+use crate::common::errors::internal_error;
+use crate::common::input::{self, Routing};
+use crate::engine::instruction::{InstructionResult, PostingInstruction};
+use crate::engine::lookup::Account;
+use crate::policy::lookup;
+use crate::policy::principal::{Mode, Principal, PrincipalType, Resource, caller_name, denied};
+use crate::policy::scope::Scope;
+use crate::tasks::officers;
+use crate::tasks::orders::OfficerOrder;
+use crate::tasks::review::ReviewOrder;
+use crate::tasks::submit::SubmitTask;
+use crate::tasks::task::Task;
+
+/// Most transfers in one request of an officer: each takes its own transaction.
+const OFFICER_BATCH_MAX: usize = 200;
+
+/// A principal's access to the unit of one request.
+pub(super) struct Access {
+    state: Arc<ApiState>,
+    context: UnitContext,
+    routing: Routing,
+    principal: Principal,
+    uri: Uri,
+}
+
+/// The result of one instruction of a bulk request.
+pub(crate) enum Submission {
+    /// Booked or rejected.
+    Decided(InstructionResult),
+    /// Waiting for a second officer.
+    Pending { order: Box<OfficerOrder>, replayed: bool },
+}
+
+impl FromRequestParts<Arc<ApiState>> for Access {
+    type Rejection = Rejection;
+
+    async fn from_request_parts(parts: &mut Parts, state: &Arc<ApiState>) -> Result<Self, Rejection> {
+        let route = parts.extensions.get::<MatchedPath>().map_or("", MatchedPath::as_str);
+        let scope = Scope::of_endpoint(parts.method.as_str(), route);
+        let (Some(scope), Some(Authenticated { claims, context })) = (scope, parts.extensions.remove())
+        else {
+            return Err(denied("the endpoint has no access rule").into());
+        };
+        let principal = Principal::new(claims)?;
+        principal.require(scope)?;
+        let routing = Routing::new(context.clone());
+        Ok(Self { state: Arc::clone(state), context, routing, principal, uri: parts.uri.clone() })
+    }
+}
+
+impl Deref for Access {
+    type Target = Routing;
+
+    fn deref(&self) -> &Routing {
+        &self.routing
+    }
+}
+
+impl Access {
+    /// The member to which results that span members must be restricted. `None` for the centre, and for customers, who
+    /// reach only their own data.
+    pub(crate) fn member_filter(&self) -> Option<&str> {
+        self.principal.member().filter(|_| !self.principal.is_group_wide(Mode::Read))
+    }
+
+    /// The stored form of an idempotency key from the request body.
+    pub(crate) fn scoped_key(&self, key: &str) -> String {
+        self.principal.claims().scoped_key(key)
+    }
+
+    /// The whole unit, for group-wide channels only: no ownership rule or limit applies to them.
+    pub(crate) fn whole_unit(&self) -> Result<&UnitContext, Failure> {
+        if self.principal.is_group_wide(Mode::Write) {
+            return Ok(&self.context);
+        }
+        Err(Failure::Rejected(denied("this operation is reserved for channels of member 0000")))
+    }
+
+    /// Reads data of the account, customer or member in the request path.
+    pub(super) async fn read<W: TransactionBody>(&self, work: &W) -> Result<W::Output, Failure> {
+        self.context.read(&Guarded { access: self, mode: Mode::Read, work }).await.map_err(reject_unstorable)
+    }
+
+    /// Reads the account in the request path, batched with other requests. Owners and channels need no further query.
+    pub(super) async fn account(&self, number: AccountNumber) -> Result<Account, Failure> {
+        let found = self.state.lookups.submit(&self.context, number).await;
+        let owner = match &found {
+            Ok(account) => Some(account.owner()),
+            Err(Failure::Rejected(_)) => None,
+            Err(_) => return found,
+        };
+        if self.is_officer() || self.principal.reach(Mode::Read, owner.as_ref(), false).is_err() {
+            Box::pin(self.read(&NoWork)).await?;
+        }
+        found
+    }
+
+    /// Writes metadata of the account in the request path. No limit applies, so the work must not post.
+    pub(super) async fn annotate<W: TransactionBody>(&self, work: &W) -> Result<W::Output, Failure> {
+        self.context
+            .write(&Guarded { access: self, mode: Mode::Write, work })
+            .await
+            .map_err(reject_unstorable)
+    }
+
+    /// Runs an idempotent write on the account in the request path. Officers are denied, because only tasks pass their limits.
+    pub(super) async fn once<W: TransactionBody<Output = StoredResponse>>(
+        &self,
+        key: &RequestKey,
+        work: &W,
+    ) -> Result<Reply, Failure> {
+        if self.is_officer() {
+            return Err(Failure::Rejected(denied("this operation is not available to officers")));
+        }
+        self.context
+            .once(key, &Guarded { access: self, mode: Mode::Write, work })
+            .await
+            .map_err(reject_unstorable)
+    }
+
+    /// Executes a task once, or queues it for approval.
+    pub(super) async fn execute(&self, key: &RequestKey, task: Task) -> Result<Reply, Failure> {
+        let work =
+            SubmitTask { context: &self.context, principal: &self.principal, task: &task, key: key.as_str() };
+        Box::pin(self.context.once(key, &work)).await.map_err(reject_unstorable)
+    }
+
+    /// Approves or rejects a pending order.
+    pub(super) async fn review(
+        &self,
+        key: &RequestKey,
+        order: Uuid,
+        approved: bool,
+    ) -> Result<Reply, Failure> {
+        let work = ReviewOrder { context: &self.context, principal: &self.principal, order, approved };
+        self.context.once(key, &work).await.map_err(reject_unstorable)
+    }
+
+    /// Submits a cash movement, transfer or payment. The batch authorizes it from the account row that it locks anyway.
+    pub(super) async fn submit(
+        &self,
+        order: PostingInstruction,
+        value_day: Option<Date>,
+    ) -> Result<Reply, Failure> {
+        if !self.is_officer() && value_day.is_none() {
+            return self.state.postings.submit(&self.context, (self.principal.clone(), order)).await?.reply();
+        }
+        // The key is bound to the task, not to the request, so a retry may use another endpoint.
+        let task = Task::from_instruction(&order, value_day);
+        let content = serde_json::to_vec(&task).map_err(|error| internal_error(&error))?;
+        let caller = caller_name(self.principal.claims());
+        Box::pin(self.execute(&RequestKey::new(order.key.as_str(), &[caller.as_bytes(), &content]), task))
+            .await
+    }
+
+    /// Submits instructions, each authorized as by [`Access::submit`]. Results are in input order.
+    pub(super) async fn submit_all(
+        &self,
+        orders: Vec<PostingInstruction>,
+    ) -> Result<Vec<Result<Submission, Failure>>, Failure> {
+        if !self.is_officer() {
+            let orders = orders.into_iter().map(|order| (self.principal.clone(), order)).collect();
+            let responses = self.state.postings.submit_all(&self.context, orders).await;
+            return Ok(responses.into_iter().map(|response| response.map(Submission::Decided)).collect());
+        }
+        if orders.len() > OFFICER_BATCH_MAX {
+            let detail =
+                format!("an officer submits at most {OFFICER_BATCH_MAX} transfers per request; split it");
+            return Err(Failure::rejected(Code::RequestInvalid, detail));
+        }
+        let mut results = Vec::with_capacity(orders.len());
+        for order in orders {
+            results.push(self.submit(order, None).await.and_then(|reply| Submission::of(&reply)));
+        }
+        Ok(results)
+    }
+
+    /// True if internal notes must be left out of the response.
+    pub(crate) fn is_customer(&self) -> bool {
+        self.principal.kind() == PrincipalType::Customer
+    }
+
+    fn is_officer(&self) -> bool {
+        self.principal.kind() == PrincipalType::Officer
+    }
+
+    async fn authorize_path(&self, tx: &Transaction, mode: Mode) -> Result<(), Failure> {
+        if self.is_officer() {
+            officers::active_officer(tx, &self.principal, Mode::Read).await?;
+        }
+        let mut segments = self.uri.path().split('/').skip(2);
+        let resource = match (segments.next(), segments.next()) {
+            (Some("accounts"), Some(number)) => {
+                Resource::Account(input::account(number).map_err(Failure::Rejected)?)
+            }
+            (Some("customers"), Some(customer)) => Resource::Customer(customer),
+            (Some("members"), Some(member)) => Resource::Member(member),
+            (Some("products" | "rates"), _) if mode == Mode::Read => return Ok(()),
+            _ => return Err(Failure::Rejected(denied("the resource has no access rule"))),
+        };
+        lookup::authorize(tx, &self.principal, mode, resource).await
+    }
+}
+
+impl Submission {
+    fn of(reply: &Reply) -> Result<Self, Failure> {
+        let (body, replayed) = (reply.outcome.body(), reply.replayed);
+        let decided = |outcome| Self::Decided(InstructionResult { outcome, replayed });
+        let parsed = if reply.outcome.status() >= 400 {
+            serde_json::from_str(body).map(Err).map(decided)
+        } else if let Ok(receipt) = serde_json::from_str(body) {
+            Ok(decided(Ok(receipt)))
+        } else {
+            serde_json::from_str(body).map(|order| Self::Pending { order, replayed })
+        };
+        parsed.map_err(|error| Failure::internal(format!("malformed order outcome: {error}")))
+    }
+}
+
+/// A transaction body that runs after the resource in the request path is authorized.
+struct Guarded<'a, W> {
+    access: &'a Access,
+    mode: Mode,
+    work: &'a W,
+}
+
+impl<W: TransactionBody> TransactionBody for Guarded<'_, W> {
+    type Output = W::Output;
+    async fn run(&self, tx: &Transaction) -> Result<W::Output, Failure> {
+        self.access.authorize_path(tx, self.mode).await?;
+        self.work.run(tx).await
+    }
+}
+
+struct NoWork;
+
+impl TransactionBody for NoWork {
+    type Output = ();
+    async fn run(&self, _: &Transaction) -> Result<(), Failure> {
+        Ok(())
+    }
+}
+
+/// Reports request values that PostgreSQL cannot represent as validation errors, whichever field carried them.
+fn reject_unstorable(failure: Failure) -> Failure {
+    let Failure::Internal { source: Some(error), .. } = &failure else { return failure };
+    let detail = match error.code() {
+        Some(&SqlState::CHARACTER_NOT_IN_REPERTOIRE | &SqlState::UNTRANSLATABLE_CHARACTER) => {
+            "a text contains a NUL character; remove it"
+        }
+        Some(&SqlState::DATETIME_FIELD_OVERFLOW) => "a date is out of range; check its year",
+        _ => return failure,
+    };
+    Failure::rejected(Code::RequestInvalid, detail)
+}

@@ -1,0 +1,171 @@
+//! Endpoints to open and read accounts and list their entries.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use dujiang_bank_domain::{AccountNumber, Money};
+use dujiang_sdk::{Code, Failure, Parameters, Rejection, Reply, Transaction, TransactionBody, Write};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use tokio_postgres::Row;
+use utoipa::{IntoParams, ToSchema};
+use uuid::Uuid;
+
+use super::access::Access;
+use super::state::ApiState;
+use crate::common::errors::account_not_found;
+use crate::common::input;
+use crate::common::rows::{created_at, currency_of};
+use crate::engine::lookup::Account;
+use crate::ledger::posting::PostingKind;
+use crate::operations::accounts::opening::{AccountRequest, OpenAccount};
+use crate::tasks::orders::OfficerOrder;
+use crate::tasks::task::Task;
+
+/// Default page size.
+const PAGE_DEFAULT: u16 = 50;
+/// Maximum page size.
+const PAGE_MAX: u16 = 500;
+
+const FIND: &str = "SELECT account, customer, currency, product, product_version, state, limit_minor, balance_minor FROM accounts WHERE account = $1";
+const ENTRIES: &str = "
+    SELECT entry, posting, kind, entries.amount_minor, entries.currency, balance_after, text,
+        (extract(epoch FROM postings.created_at) * 1000000)::bigint AS created_us
+    FROM entries JOIN postings USING (posting)
+    WHERE entries.account = $1 AND entry < $2 ORDER BY entry DESC LIMIT $3";
+
+/// Opens an account. An overdraft or a cohort also requires the scope `credit:write`.
+#[utoipa::path(
+    post, path = "/v1/customers/{customer}/accounts", tag = "accounts", request_body = AccountRequest,
+    params(("customer" = String, Path, description = "Customer number")),
+    responses(
+        (status = 201, description = "Opened", body = Account),
+        (status = 202, description = "Pending approval", body = OfficerOrder),
+    ),
+)]
+pub(super) async fn open_account(
+    State(state): State<Arc<ApiState>>,
+    access: Access,
+    Path(customer): Path<String>,
+    write: Write<AccountRequest>,
+) -> Result<Reply, Rejection> {
+    input::routed_customer(&access, &customer)?;
+    let opening = OpenAccount::new(customer, write.body, state.require_kyc)?;
+    Ok(access.execute(&write.key, Task::Opening(Box::new(opening))).await?)
+}
+
+/// Returns an account with its balance.
+#[utoipa::path(
+    get, path = "/v1/accounts/{account}", tag = "accounts",
+    params(("account" = String, Path, description = "Account number")),
+    responses((status = 200, description = "The account", body = Account)),
+)]
+pub(super) async fn get_account(
+    access: Access,
+    Path(account): Path<String>,
+) -> Result<Json<Account>, Rejection> {
+    let account = input::routed_account(&access, &account)?;
+    Ok(Json(access.account(account).await?))
+}
+
+/// Pagination of account entries.
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct EntriesQuery {
+    /// Cursor: `next_before` of the previous page.
+    before: Option<i64>,
+    /// Page size, 1 to 500. Defaults to 50.
+    #[param(minimum = 1, maximum = 500)]
+    limit: Option<u16>,
+}
+
+/// An entry of an account.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[expect(clippy::struct_field_names, reason = "the field names are part of the API")]
+pub(super) struct Entry {
+    /// Entry number; increases within an account.
+    entry: i64,
+    /// Posting ID.
+    posting: Uuid,
+    /// Posting type.
+    kind: PostingKind,
+    /// Signed amount: positive for a credit, negative for a debit.
+    amount: Money,
+    /// Balance after the entry.
+    balance_after: Money,
+    /// Narrative.
+    text: String,
+    /// Creation time.
+    #[schema(value_type = String, format = DateTime)]
+    created_at: Timestamp,
+}
+
+/// A page of an account's entries, newest first.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(super) struct Entries {
+    /// The entries.
+    entries: Vec<Entry>,
+    /// The `before` cursor of the next page. Absent on the last page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    next_before: Option<i64>,
+}
+
+impl Entry {
+    fn from_row(row: &Row) -> Result<Self, Failure> {
+        let currency = currency_of(row)?;
+        Ok(Self {
+            entry: row.try_get("entry")?,
+            posting: row.try_get("posting")?,
+            kind: PostingKind::parse(row.try_get("kind")?)?,
+            amount: Money::new(row.try_get("amount_minor")?, currency),
+            balance_after: Money::new(row.try_get("balance_after")?, currency),
+            text: row.try_get("text")?,
+            created_at: created_at(row)?,
+        })
+    }
+}
+
+struct ListEntries {
+    account: AccountNumber,
+    before: i64,
+    limit: u16,
+}
+
+impl TransactionBody for ListEntries {
+    type Output = Entries;
+    async fn run(&self, tx: &Transaction) -> Result<Entries, Failure> {
+        let account = self.account.to_string();
+        if tx.query_opt(FIND, &[&account]).await?.is_none() {
+            return Err(account_not_found(self.account));
+        }
+        // The extra row indicates whether there is a next page.
+        let rows = tx.query(ENTRIES, &[&account, &self.before, &(i64::from(self.limit) + 1)]).await?;
+        let more = rows.len() > usize::from(self.limit);
+        let entries =
+            rows.iter().take(usize::from(self.limit)).map(Entry::from_row).collect::<Result<Vec<_>, _>>()?;
+        let next_before = entries.last().filter(|_| more).map(|last| last.entry);
+        Ok(Entries { entries, next_before })
+    }
+}
+
+/// Lists an account's entries, newest first.
+#[utoipa::path(
+    get, path = "/v1/accounts/{account}/entries", tag = "accounts",
+    params(("account" = String, Path, description = "Account number"), EntriesQuery),
+    responses((status = 200, description = "A page of entries", body = Entries)),
+)]
+pub(super) async fn list_entries(
+    access: Access,
+    Path(account): Path<String>,
+    Parameters(page): Parameters<EntriesQuery>,
+) -> Result<Json<Entries>, Rejection> {
+    let limit = page.limit.unwrap_or(PAGE_DEFAULT);
+    if !(1..=PAGE_MAX).contains(&limit) {
+        return Err(Rejection::new(Code::RequestInvalid, format!("limit must be between 1 and {PAGE_MAX}")));
+    }
+    let account = input::routed_account(&access, &account)?;
+    let work = ListEntries { account, before: page.before.unwrap_or(i64::MAX), limit };
+    Ok(Json(access.read(&work).await?))
+}

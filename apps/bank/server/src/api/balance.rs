@@ -1,0 +1,133 @@
+//! Historical balance endpoint: as of a time, a booking day or a value day.
+
+use axum::Json;
+use axum::extract::Path;
+use dujiang_bank_domain::{AccountNumber, Money};
+use dujiang_sdk::{Code, Failure, Parameters, Problem, Rejection, Transaction, TransactionBody};
+use jiff::Timestamp;
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+use super::access::Access;
+use crate::common::input;
+use crate::ledger::opening_balance::{account_currency, opening_balance};
+
+/// Prunes partitions: an entry made by `$2` belongs to the day closed next or the day after it. The extra
+/// minute exceeds any transaction's duration.
+const AT: &str = "
+    SELECT balance_after AS minor FROM entries JOIN postings USING (posting)
+    WHERE entries.account = $1 AND postings.created_at <= $2 AND entries.booking_day <= (
+        SELECT coalesce(min(day) + 1, 'infinity') FROM closed_days WHERE closed_at > $2::timestamptz + interval '1 minute')
+    ORDER BY entry DESC LIMIT 1";
+/// The difference between the value-dated and booked balances. Value dates are at most 31 days ahead.
+const SHIFTED: &str = "
+    SELECT (coalesce((
+        SELECT sum(amount_minor) FROM entries WHERE account = $1 AND value_day < booking_day
+            AND booking_day > $2::date AND value_day <= $2::date
+    ), 0) - coalesce((
+        SELECT sum(amount_minor) FROM entries WHERE account = $1 AND value_day > booking_day
+            AND booking_day BETWEEN $2::date - 31 AND $2::date AND value_day > $2::date
+    ), 0))::bigint AS minor";
+
+/// The point in time; set exactly one field.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize, IntoParams, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct AsOf {
+    /// A timestamp: the balance that clients saw then.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[param(value_type = Option<String>, format = DateTime)]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    at: Option<Timestamp>,
+    /// The end of a booking day.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[param(value_type = Option<String>, format = Date)]
+    #[schema(value_type = Option<String>, format = Date)]
+    booking_day: Option<Date>,
+    /// The end of a value day: the interest-bearing balance, given the entries booked so far.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[param(value_type = Option<String>, format = Date)]
+    #[schema(value_type = Option<String>, format = Date)]
+    value_day: Option<Date>,
+}
+
+/// A historical balance.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(super) struct BalanceAsOf {
+    /// Account number.
+    account: String,
+    /// The requested point in time.
+    as_of: AsOf,
+    /// Balance.
+    balance: Money,
+}
+
+#[derive(Debug, Clone, Copy)]
+enum When {
+    Moment(Timestamp),
+    BookingDay(Date),
+    ValueDay(Date),
+}
+
+impl AsOf {
+    fn when(&self) -> Result<When, Problem> {
+        match (self.at, self.booking_day, self.value_day) {
+            (Some(at), None, None) => Ok(When::Moment(at)),
+            (None, Some(day), None) => Ok(When::BookingDay(day)),
+            (None, None, Some(day)) => Ok(When::ValueDay(day)),
+            _ => Err(Problem::new(
+                Code::RequestInvalid,
+                "specify exactly one of at, booking_day and value_day",
+            )),
+        }
+    }
+}
+
+struct GetBalance {
+    account: AccountNumber,
+    as_of: AsOf,
+    when: When,
+}
+
+impl TransactionBody for GetBalance {
+    type Output = BalanceAsOf;
+    async fn run(&self, tx: &Transaction) -> Result<BalanceAsOf, Failure> {
+        let number = self.account.to_string();
+        let currency = account_currency(tx, self.account).await?;
+        let minor = match self.when {
+            When::Moment(at) => {
+                let row = tx.query_opt(AT, &[&number, &at]).await?;
+                row.map(|row| row.try_get("minor")).transpose()?.unwrap_or_default()
+            }
+            When::BookingDay(day) => opening_balance(tx, self.account, after(day)?).await?,
+            When::ValueDay(day) => {
+                let booked = opening_balance(tx, self.account, after(day)?).await?;
+                let row = tx.query_opt(SHIFTED, &[&number, &day]).await?;
+                let shifted = row.map(|row| row.try_get("minor")).transpose()?.unwrap_or_default();
+                booked.checked_add(shifted).ok_or_else(|| Failure::internal("balance overflow"))?
+            }
+        };
+        Ok(BalanceAsOf { account: number, as_of: self.as_of, balance: Money::new(minor, currency) })
+    }
+}
+
+fn after(day: Date) -> Result<Date, Failure> {
+    day.tomorrow().map_err(|_| Failure::rejected(Code::RequestInvalid, "the date is out of range"))
+}
+
+/// Returns the balance at a time or at the end of a day.
+#[utoipa::path(
+    get, path = "/v1/accounts/{account}/balance", tag = "accounts",
+    params(("account" = String, Path, description = "Account number"), AsOf),
+    responses((status = 200, description = "The balance", body = BalanceAsOf)),
+)]
+pub(super) async fn get_balance(
+    access: Access,
+    Path(account): Path<String>,
+    Parameters(as_of): Parameters<AsOf>,
+) -> Result<Json<BalanceAsOf>, Rejection> {
+    let account = input::routed_account(&access, &account)?;
+    let when = as_of.when()?;
+    Ok(Json(access.read(&GetBalance { account, as_of, when }).await?))
+}

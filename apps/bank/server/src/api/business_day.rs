@@ -1,0 +1,117 @@
+//! Business day endpoints. Any account number in a unit's slots selects that unit, even if the account does
+//! not exist.
+
+use axum::Json;
+use axum::extract::Path;
+use dujiang_bank_domain::end_of_day::{Phase, UnitDay};
+use dujiang_sdk::{Failure, Rejection, Reply, Transaction, TransactionBody, Write};
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::access::Access;
+use crate::common::business_day::{self, step_name};
+use crate::common::input;
+use crate::operations::cut_off::CutOffTaken;
+use crate::tasks::task::Task;
+
+const CLOSED: &str = "SELECT max(day) AS day FROM closed_days";
+
+/// The business day of a unit.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(super) struct BusinessDay {
+    /// The current booking day.
+    #[schema(value_type = String, format = Date)]
+    pub(super) open: Date,
+    /// End-of-day progress of the previous day, until it is closed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) closing: Option<Closing>,
+    /// The last closed day, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = Date)]
+    pub(super) closed: Option<Date>,
+}
+
+/// Progress of end-of-day processing.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(super) struct Closing {
+    /// The day.
+    #[schema(value_type = String, format = Date)]
+    pub(super) day: Date,
+    /// Current step: `loans`, `deposits`, `receivables`, `dormancy` or `trial_balance`.
+    pub(super) step: String,
+    /// Number of account ranges in the step; 0 before it starts and for the trial balance.
+    pub(super) ranges: usize,
+    /// Number of completed ranges.
+    pub(super) ranges_done: usize,
+}
+
+impl Closing {
+    fn of(day: &UnitDay) -> Option<Self> {
+        let step = match day.phase() {
+            Phase::Open => return None,
+            Phase::Due(step) | Phase::Running(step) => step_name(step),
+            Phase::TrialBalance => "trial_balance",
+        };
+        let ranges = day.ranges();
+        Some(Self {
+            day: day.closing()?,
+            step: step.to_owned(),
+            ranges: ranges.len(),
+            ranges_done: ranges.iter().filter(|range| range.done).count(),
+        })
+    }
+}
+
+struct GetBusinessDay;
+
+impl TransactionBody for GetBusinessDay {
+    type Output = BusinessDay;
+    async fn run(&self, tx: &Transaction) -> Result<BusinessDay, Failure> {
+        let record = business_day::read(tx).await?;
+        let row = tx.query_opt(CLOSED, &[]).await?;
+        Ok(BusinessDay {
+            open: record.open(),
+            closing: Closing::of(&record),
+            closed: row.map(|row| row.try_get("day")).transpose()?.flatten(),
+        })
+    }
+}
+
+/// Returns the unit's business day and end-of-day progress.
+#[utoipa::path(
+    get, path = "/v1/accounts/{account}/business-day", tag = "business day",
+    params(("account" = String, Path, description = "Any account number of the unit")),
+    responses((status = 200, description = "The business day", body = BusinessDay)),
+)]
+pub(super) async fn get_business_day(
+    access: Access,
+    Path(account): Path<String>,
+) -> Result<Json<BusinessDay>, Rejection> {
+    input::routed_account(&access, &account)?;
+    Ok(Json(access.read(&GetBusinessDay).await?))
+}
+
+/// Request for a manual cut-off.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct CutOffRequest {
+    /// The day to end; must be the open day.
+    #[schema(value_type = String, format = Date)]
+    day: Date,
+}
+
+/// Performs the cut-off immediately. Reserved for the centre.
+#[utoipa::path(
+    post, path = "/v1/accounts/{account}/business-day/cut-off", tag = "business day", request_body = CutOffRequest,
+    params(("account" = String, Path, description = "Any account number of the unit")),
+    responses((status = 201, description = "Applied", body = CutOffTaken)),
+)]
+pub(super) async fn take_cut_off(
+    access: Access,
+    Path(account): Path<String>,
+    write: Write<CutOffRequest>,
+) -> Result<Reply, Rejection> {
+    input::routed_account(&access, &account)?;
+    Ok(access.execute(&write.key, Task::CutOff { day: write.body.day }).await?)
+}

@@ -1,0 +1,205 @@
+//! `camt.053` endpoint: an account statement for a closed business day.
+
+use std::sync::Arc;
+
+use axum::extract::{Path, State};
+use dujiang_bank_domain::messages::camt053::{
+    self, Balance, Details, Entry, Statement, Statements, TransactionCode,
+};
+use dujiang_bank_domain::messages::common::Account;
+use dujiang_bank_domain::{AccountNumber, BankCode, Currency, Money};
+use dujiang_sdk::{BoundStatement, Code, Failure, Rejection, Transaction, TransactionBody};
+use jiff::civil::Date;
+use tokio_postgres::Row;
+use uuid::Uuid;
+
+use super::access::Access;
+use super::state::ApiState;
+use super::xml::Xml;
+use crate::clearing::iso20022::{message_header, party};
+use crate::common::errors::account_not_found;
+use crate::common::input;
+use crate::common::rows::currency_of;
+use crate::ledger::posting::PostingKind;
+
+/// Maximum entries per statement, to keep the message size acceptable to recipients.
+const ENTRIES_MAX: i64 = 20_000;
+
+const CLOSED: &str = "SELECT FROM closed_days WHERE day = $1";
+/// Derives the day's balances from the current one. Running balances are unsuitable, because two days'
+/// entries interleave during end-of-day processing.
+const ACCOUNT: &str = "
+    SELECT currency, opened_on, customers.name,
+        balance_minor - coalesce(since_opening, 0) AS opening_minor,
+        balance_minor - coalesce(since_closing, 0) AS closing_minor
+    FROM accounts JOIN customers USING (customer), (
+        SELECT sum(amount_minor)::bigint AS since_opening,
+            sum(amount_minor) FILTER (WHERE booking_day > $2)::bigint AS since_closing
+        FROM entries WHERE account = $1 AND booking_day >= $2) AS later
+    WHERE account = $1";
+/// Entries with their interbank counterparty and exchange rates.
+const ENTRIES: &str = "
+    SELECT entries.amount_minor, entries.value_day, posting, kind, text, postings.account, to_account,
+        reverses IS NOT NULL AS is_reversal,
+        kind IN ('time_deposit', 'time_deposit_paid') AND EXISTS (SELECT FROM accounts
+            WHERE account IN (postings.account, to_account) AND split_part(product, '.', 1) = 'notice') AS at_notice,
+        payments_out.creditor, payments_out.creditor_account, payments_in.debtor, payments_in.debtor_account,
+        coalesce(payments_out.end_to_end_id, payments_in.end_to_end_id) AS end_to_end_id,
+        nullif(concat_ws(', ', '1 ' || postings.currency || ' = ' || bought_at || ' CNY',
+            '1 ' || (SELECT currency FROM accounts WHERE account = to_account AND sold_at IS NOT NULL)
+                || ' = ' || sold_at || ' CNY'), '') AS rates
+    FROM entries JOIN postings USING (posting)
+        LEFT JOIN payments_out USING (posting) LEFT JOIN payments_in USING (posting) LEFT JOIN exchanges USING (posting)
+    WHERE entries.account = $1 AND entries.booking_day = $2 ORDER BY entry LIMIT $3";
+
+struct GetStatement {
+    account: AccountNumber,
+    day: Date,
+}
+
+impl TransactionBody for GetStatement {
+    type Output = Statement;
+    async fn run(&self, tx: &Transaction) -> Result<Statement, Failure> {
+        let number = self.account.to_string();
+        let limit = ENTRIES_MAX + 1;
+        let calls = [
+            BoundStatement::new(CLOSED, &[&self.day]),
+            BoundStatement::new(ACCOUNT, &[&number, &self.day]),
+            BoundStatement::new(ENTRIES, &[&number, &self.day, &limit]),
+        ];
+        let [closed, account, entries] = tx.batch(&calls).await?;
+        let account = account.first().ok_or_else(|| account_not_found(self.account))?;
+        if closed.is_empty() || account.try_get::<_, Date>("opened_on")? > self.day {
+            let detail = format!("{} is not a closed business day of the account", self.day);
+            return Err(Failure::rejected(BankCode::DayRejected, detail));
+        }
+        if i64::try_from(entries.len()).unwrap_or(i64::MAX) > ENTRIES_MAX {
+            let detail = format!("the day has more than {ENTRIES_MAX} entries; use the paginated statement");
+            return Err(Failure::rejected(Code::Rejected, detail));
+        }
+        self.statement(account, &entries)
+    }
+}
+
+impl GetStatement {
+    fn statement(&self, account: &Row, entries: &[Row]) -> Result<Statement, Failure> {
+        let currency = currency_of(account)?;
+        let entries = entries.iter().map(|row| self.entry(row, currency));
+        let entries = entries.collect::<Result<Vec<_>, Failure>>()?;
+        let balance = |column| {
+            Ok::<_, Failure>(Balance {
+                amount: Money::new(account.try_get(column)?, currency),
+                day: self.day,
+            })
+        };
+        Ok(Statement {
+            // Deterministic, so the same statement always has the same ID.
+            id: format!("{}-{}", self.account, self.day.strftime("%Y%m%d")),
+            sequence: None,
+            created: None,
+            period: None,
+            account: Account { currency: Some(currency), ..Account::proprietary(self.account.to_string()) },
+            owner: Some(party(account.try_get("name")?)),
+            servicer: None,
+            opening: balance("opening_minor")?,
+            closing: balance("closing_minor")?,
+            entries,
+        })
+    }
+
+    fn entry(&self, row: &Row, currency: Currency) -> Result<Entry, Failure> {
+        let kind = PostingKind::parse(row.try_get("kind")?)?;
+        let minor: i64 = row.try_get("amount_minor")?;
+        let posting: Uuid = row.try_get("posting")?;
+        Ok(Entry {
+            reference: None,
+            amount: Money::new(minor, currency),
+            reversal: row.try_get("is_reversal")?,
+            booked_on: self.day,
+            value_on: row.try_get("value_day")?,
+            // Without hyphens, to fit ISO 20022's 35 characters.
+            servicer_reference: Some(posting.simple().to_string()),
+            code: code(kind, minor > 0, row.try_get("at_notice")?),
+            details: Some(self.details(row)?),
+            info: row.try_get("rates")?,
+        })
+    }
+
+    /// Counterparty and remittance information.
+    fn details(&self, row: &Row) -> Result<Details, Failure> {
+        let own = self.account.to_string();
+        let (from, to): (&str, Option<&str>) = (row.try_get("account")?, row.try_get("to_account")?);
+        let debtor: Option<&str> = row.try_get("debtor_account")?;
+        let creditor: Option<&str> = row.try_get("creditor_account")?;
+        let other = |number: Option<&str>| number.filter(|number| *number != own).map(Account::proprietary);
+        let text: &str = row.try_get("text")?;
+        Ok(Details {
+            end_to_end_id: row.try_get("end_to_end_id")?,
+            debtor: row.try_get::<_, Option<&str>>("debtor")?.map(party),
+            debtor_account: other(debtor.or(to.and(Some(from)))),
+            creditor: row.try_get::<_, Option<&str>>("creditor")?.map(party),
+            creditor_account: other(creditor.or(to)),
+            remittance: Some(text.to_owned()).filter(|text| !text.trim().is_empty()).into_iter().collect(),
+            ..Details::default()
+        })
+    }
+}
+
+/// The ISO 20022 bank transaction code of an entry.
+fn code(kind: PostingKind, credit: bool, at_notice: bool) -> TransactionCode {
+    let time_deposit = if at_notice { "NTDP" } else { "FTDP" };
+    let (domain, family, subfamily) = match (kind, credit) {
+        (PostingKind::Deposit, true) => ("PMNT", "CNTR", "CDPT"),
+        (PostingKind::Withdrawal, false) => ("PMNT", "CNTR", "CWDL"),
+        (PostingKind::Fee, true) => ("ACMT", "MCOP", "CHRG"),
+        (PostingKind::Fee, false) => ("ACMT", "MDOP", "CHRG"),
+        (PostingKind::TimeDeposit, _) => ("LDAS", time_deposit, "DPST"),
+        (PostingKind::TimeDepositPaid, _) => ("LDAS", time_deposit, "RPMT"),
+        // A shortfall is credited first and collected when funds are available.
+        (PostingKind::Shortfall, _) => ("ACMT", "MCOP", "ADJT"),
+        (PostingKind::Collection, _) => ("ACMT", "MDOP", "ADJT"),
+        (PostingKind::LoanDrawn, _) => ("LDAS", "FTLN", "DDWN"),
+        (PostingKind::Repayment, _) => ("LDAS", "FTLN", "PPAY"),
+        (PostingKind::Interest, true) => ("ACMT", "MCOP", "INTR"),
+        (PostingKind::Interest, false) => ("ACMT", "MDOP", "INTR"),
+        (PostingKind::InterestTax, _) => ("ACMT", "MDOP", "TAXE"),
+        (PostingKind::Exchange, _) => ("FORX", "SPOT", "OTHR"),
+        (PostingKind::PaymentOut, _) => ("PMNT", "ICDT", "DMCT"),
+        (PostingKind::PaymentIn, _) => ("PMNT", "RCDT", "DMCT"),
+        (_, true) => ("PMNT", "RCDT", "BOOK"),
+        (_, false) => ("PMNT", "ICDT", "BOOK"),
+    };
+    TransactionCode::new(domain, family, subfamily)
+}
+
+/// Returns a `camt.053.001.08` statement for a closed business day.
+#[utoipa::path(
+    get, path = "/v1/accounts/{account}/camt.053/{day}", tag = "messages",
+    operation_id = "get_camt053",
+    params(
+        ("account" = String, Path, description = "Account number"),
+        ("day" = String, Path, description = "The business day, as 2026-11-23"),
+    ),
+    responses(
+        (status = 200, description = "Opening balance, entries and closing balance", body = String, content_type = "application/xml"),
+    ),
+)]
+pub(super) async fn get_statement(
+    State(state): State<Arc<ApiState>>,
+    access: Access,
+    Path((account, day)): Path<(String, String)>,
+) -> Result<Xml, Rejection> {
+    let account = input::routed_account(&access, &account)?;
+    let day = input::day(&day)?;
+    let statement = access.read(&GetStatement { account, day }).await?;
+    let write = move || {
+        let stamp = message_header();
+        camt053::write(&Statements {
+            message_id: stamp.message_id,
+            created: stamp.created,
+            statements: vec![statement],
+        })
+    };
+    let written = state.xml.run(write).await?;
+    Ok(Xml(written.map_err(|faults| Failure::internal(format!("cannot write the statement: {faults}")))?))
+}

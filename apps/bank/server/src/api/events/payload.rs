@@ -1,0 +1,253 @@
+//! Event payloads in the `CloudEvents` 1.0 format, built from database rows.
+
+use dujiang_api::UnitId;
+use dujiang_bank_domain::{Currency, Money};
+use dujiang_sdk::Failure;
+use jiff::Timestamp;
+use jiff::civil::Date;
+use serde::Serialize;
+use tokio_postgres::Row;
+use utoipa::ToSchema;
+use uuid::Uuid;
+
+use crate::common::rows::{created_at, currency_of};
+use crate::ledger::posting::{PostingKind, PostingState};
+use crate::operations::payments::holds::HoldState;
+
+/// The version of `CloudEvents`.
+const SPECIFICATION: &str = "1.0";
+
+/// A `CloudEvents` 1.0 event.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+pub(crate) struct Event {
+    /// Version of `CloudEvents`.
+    #[schema(example = "1.0")]
+    specversion: String,
+    /// Sequence number within the source; also the cursor.
+    #[schema(example = "4711")]
+    id: String,
+    /// The originating unit.
+    #[schema(example = "/units/unit-1")]
+    source: String,
+    /// Event type; see docs/concepts/banking/messages.md.
+    #[serde(rename = "type")]
+    #[schema(example = "dujiang.bank.posting")]
+    kind: String,
+    /// An account number, customer number or business day.
+    subject: String,
+    /// Creation time.
+    #[schema(value_type = String, format = DateTime)]
+    time: Timestamp,
+    /// Event payload.
+    data: Data,
+    #[serde(skip)]
+    pub(super) number: i64,
+}
+
+/// Event payload.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[serde(untagged)]
+pub(crate) enum Data {
+    /// A posting was created.
+    Posting(Posted),
+    /// A business day was closed.
+    DayClosed(DayClosed),
+    /// An account was opened.
+    AccountOpened(AccountOpened),
+    /// An account's or customer's state changed, or a block was placed or lifted.
+    StateChanged(StateChanged),
+    /// A hold was placed or ended.
+    Hold(HoldChanged),
+}
+
+/// A posting as of its creation.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+#[schema(as = PostedEvent)]
+pub(crate) struct Posted {
+    /// ID.
+    posting: Uuid,
+    /// Posting type.
+    kind: PostingKind,
+    /// Initial state.
+    state: PostingState,
+    /// Ordering account.
+    account: String,
+    /// Payee, if any.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    to: Option<String>,
+    /// Amount.
+    amount: Money,
+    /// Narrative.
+    text: String,
+    /// Booking date.
+    #[schema(value_type = String, format = Date)]
+    booking_day: Date,
+    /// Value date, from which interest accrues.
+    #[schema(value_type = String, format = Date)]
+    value_day: Date,
+    /// The counterparty's posting or payment.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    peer_posting: Option<Uuid>,
+    /// The posting that this one reverses.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reverses: Option<Uuid>,
+    /// Two or more; they sum to zero per currency.
+    entries: Vec<PostedEntry>,
+}
+
+/// An entry of a posting.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+pub(crate) struct PostedEntry {
+    /// Account number, or the name of an internal account.
+    account: String,
+    /// Signed amount: positive for a credit, negative for a debit.
+    amount: Money,
+    /// Balance after the entry; absent for internal accounts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    balance_after: Option<Money>,
+}
+
+/// A business day that was closed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+pub(crate) struct DayClosed {
+    /// The day.
+    #[schema(value_type = String, format = Date)]
+    day: Date,
+}
+
+/// An account that was opened.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+pub(crate) struct AccountOpened {
+    /// Account holder.
+    customer: String,
+    /// Servicing member.
+    member: String,
+    /// Servicing branch.
+    branch: String,
+    /// ISO 4217 code.
+    currency: Currency,
+    /// Product code.
+    product: String,
+}
+
+/// An account or a customer whose state has changed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+pub(crate) struct StateChanged {
+    /// The action's name in the business journal.
+    #[schema(example = "account_step")]
+    action: String,
+    /// The new state.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schema(example = "dormant")]
+    state: Option<String>,
+    /// Number of the record in the business journal.
+    record: i64,
+}
+
+/// A hold that was placed, or has ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, ToSchema)]
+pub(crate) struct HoldChanged {
+    /// ID.
+    hold: Uuid,
+    /// Amount.
+    amount: Money,
+    /// `open`, `captured`, `released` or `expired`.
+    state: HoldState,
+    /// ID of the capture posting.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    capture: Option<Uuid>,
+}
+
+impl Event {
+    fn new(unit: &UnitId, row: &Row, kind: &str, subject: String, data: Data) -> Result<Self, Failure> {
+        let number = row.try_get("number")?;
+        Ok(Self {
+            specversion: SPECIFICATION.into(),
+            id: format!("{number}"),
+            source: format!("/units/{unit}"),
+            kind: format!("dujiang.bank.{kind}"),
+            subject,
+            time: created_at(row)?,
+            data,
+            number,
+        })
+    }
+
+    /// A posting and its entries.
+    pub(super) fn posting(unit: &UnitId, row: &Row, entries: &[&Row]) -> Result<Self, Failure> {
+        let kind = PostingKind::parse(row.try_get("kind")?)?;
+        let entry = |row: &&Row| {
+            let currency = currency_of(row)?;
+            Ok(PostedEntry {
+                account: row.try_get("account")?,
+                amount: Money::new(row.try_get("amount_minor")?, currency),
+                balance_after: row
+                    .try_get::<_, Option<i64>>("balance_after")?
+                    .map(|minor| Money::new(minor, currency)),
+            })
+        };
+        let posted = Posted {
+            posting: row.try_get("posting")?,
+            kind,
+            state: kind.initial_state(),
+            account: row.try_get("account")?,
+            to: row.try_get("to_account")?,
+            amount: Money::new(row.try_get("amount_minor")?, currency_of(row)?),
+            text: row.try_get("text")?,
+            booking_day: row.try_get("booking_day")?,
+            value_day: row.try_get("value_day")?,
+            peer_posting: row.try_get("peer_posting")?,
+            reverses: row.try_get("reverses")?,
+            entries: entries.iter().map(entry).collect::<Result<_, Failure>>()?,
+        };
+        let kind = match kind {
+            PostingKind::LoanDrawn => "loan-paid-out",
+            // Version 8 IDs come from end-of-day processing; others are withdrawals.
+            PostingKind::TimeDepositPaid if posted.posting.get_version_num() == 8 => "deposit-matured",
+            _ => "posting",
+        };
+        Self::new(unit, row, kind, posted.account.clone(), Data::Posting(posted))
+    }
+
+    /// An account that was opened.
+    pub(super) fn account_opened(unit: &UnitId, row: &Row) -> Result<Self, Failure> {
+        let opened = AccountOpened {
+            customer: row.try_get("customer")?,
+            member: row.try_get("member")?,
+            branch: row.try_get("branch")?,
+            currency: currency_of(row)?,
+            product: row.try_get("product")?,
+        };
+        Self::new(unit, row, "account-opened", row.try_get("account")?, Data::AccountOpened(opened))
+    }
+
+    /// A state that has changed.
+    pub(super) fn state_changed(unit: &UnitId, row: &Row) -> Result<Self, Failure> {
+        let changed = StateChanged {
+            action: row.try_get("action")?,
+            state: row.try_get("state")?,
+            record: row.try_get("record")?,
+        };
+        let kind = format!("{}-changed", row.try_get::<_, &str>("kind")?);
+        Self::new(unit, row, &kind, row.try_get("object")?, Data::StateChanged(changed))
+    }
+
+    /// A hold that was placed, or has ended.
+    pub(super) fn hold_changed(unit: &UnitId, row: &Row) -> Result<Self, Failure> {
+        let state = HoldState::parse(row.try_get("state")?)?;
+        let changed = HoldChanged {
+            hold: row.try_get("hold")?,
+            amount: Money::new(row.try_get("amount_minor")?, currency_of(row)?),
+            state,
+            capture: row.try_get("capture")?,
+        };
+        let kind = if state == HoldState::Open { "hold-placed" } else { "hold-ended" };
+        Self::new(unit, row, kind, row.try_get("account")?, Data::Hold(changed))
+    }
+
+    /// A business day that was closed.
+    pub(super) fn day_closed(unit: &UnitId, row: &Row) -> Result<Self, Failure> {
+        let day: Date = row.try_get("day")?;
+        Self::new(unit, row, "day-closed", day.to_string(), Data::DayClosed(DayClosed { day }))
+    }
+}

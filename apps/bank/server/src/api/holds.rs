@@ -1,0 +1,207 @@
+//! Endpoints to place, list, capture and release authorization holds.
+
+use axum::Json;
+use axum::extract::Path;
+use dujiang_bank_domain::{AccountNumber, BankCode, Money};
+use dujiang_sdk::{Code, Failure, Problem, Rejection, Reply, Transaction, TransactionBody, Write};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use uuid::Uuid;
+
+use super::access::Access;
+use crate::common::errors::account_not_found;
+use crate::common::input::{self, Amount, EmptyBody};
+use crate::common::rows::currency_of;
+use crate::engine::instruction::Receipt;
+use crate::operations::payments::holds::{CaptureHold, FIND, Hold, LIST, PlaceHold, ReleaseHold, read};
+
+/// Default lifetime: most merchants capture within a week.
+const SECONDS_DEFAULT: u32 = 7 * 86_400;
+/// Maximum lifetime, as needed by hotels and car rentals.
+const SECONDS_MAX: u32 = 31 * 86_400;
+
+const ACCOUNT: &str =
+    "SELECT currency, limit_minor, balance_minor, held_minor FROM accounts WHERE account = $1";
+
+/// Request to place a hold.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct HoldRequest {
+    /// Amount.
+    amount: Amount,
+    /// Lifetime in seconds: 1 to 2,678,400 (31 days). Defaults to one week.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(minimum = 1, maximum = 2_678_400)]
+    seconds: Option<u32>,
+    /// Narrative, at most 140 characters.
+    #[serde(default)]
+    text: String,
+}
+
+/// Request to capture a hold.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct CaptureRequest {
+    /// Payee account number.
+    to: String,
+    /// Amount to capture. Defaults to the full hold; any remainder is released.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    amount: Option<Amount>,
+    /// Narrative, at most 140 characters. Defaults to the hold's.
+    #[serde(default)]
+    text: String,
+}
+
+/// An account's open holds and available balance.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(super) struct Holds {
+    /// Ledger balance: the sum of all entries.
+    balance: Money,
+    /// Sum of the open holds.
+    held: Money,
+    /// Available balance: the ledger balance plus the overdraft limit, less holds.
+    available: Money,
+    /// Open holds, oldest first.
+    open: Vec<Hold>,
+}
+
+struct ListHolds(AccountNumber);
+
+impl TransactionBody for ListHolds {
+    type Output = Holds;
+    async fn run(&self, tx: &Transaction) -> Result<Holds, Failure> {
+        let number = self.0.to_string();
+        let row = tx.query_opt(ACCOUNT, &[&number]).await?.ok_or_else(|| account_not_found(self.0))?;
+        let currency = currency_of(&row)?;
+        let column = |name: &str| -> Result<i64, Failure> { Ok(row.try_get(name)?) };
+        let (balance, held, limit) =
+            (column("balance_minor")?, column("held_minor")?, column("limit_minor")?);
+        let available = balance.saturating_sub(held).saturating_sub(limit).max(0);
+        let holds = tx.query(LIST, &[&number]).await?;
+        Ok(Holds {
+            balance: Money::new(balance, currency),
+            held: Money::new(held, currency),
+            available: Money::new(available, currency),
+            open: holds.iter().map(Hold::from_row).collect::<Result<_, _>>()?,
+        })
+    }
+}
+
+struct GetHold {
+    account: AccountNumber,
+    hold: Uuid,
+}
+
+impl TransactionBody for GetHold {
+    type Output = Hold;
+    async fn run(&self, tx: &Transaction) -> Result<Hold, Failure> {
+        read(tx, FIND, self.account, self.hold).await
+    }
+}
+
+fn hold_id(text: &str) -> Result<Uuid, Problem> {
+    let parsed = Uuid::try_parse(text).ok().filter(|id| id.to_string() == text);
+    parsed.ok_or_else(|| Problem::new(BankCode::HoldNotFound, "a hold ID must be a lowercase UUID"))
+}
+
+/// Reserves funds until the hold is captured, released or expires.
+#[utoipa::path(
+    post, path = "/v1/accounts/{account}/holds", tag = "holds", request_body = HoldRequest,
+    params(("account" = String, Path, description = "Account number")),
+    responses((status = 201, description = "Hold placed", body = Hold)),
+)]
+pub(super) async fn place_hold(
+    access: Access,
+    Path(account): Path<String>,
+    write: Write<HoldRequest>,
+) -> Result<Reply, Rejection> {
+    let amount = write.body.amount.check()?;
+    let text = input::text(&write.body.text)?;
+    let seconds = write.body.seconds.unwrap_or(SECONDS_DEFAULT);
+    let seconds = i32::try_from(seconds).ok().filter(|_| (1..=SECONDS_MAX).contains(&seconds));
+    let detail = format!("seconds must be between 1 and {SECONDS_MAX}");
+    let seconds = seconds.ok_or_else(|| Rejection::new(Code::RequestInvalid, detail))?;
+    let account = input::routed_account(&access, &account)?;
+    let work = PlaceHold { account, amount, seconds, text, key: write.key.as_str() };
+    Ok(access.once(&write.key, &work).await?)
+}
+
+/// Returns an account's open holds and available balance.
+#[utoipa::path(
+    get, path = "/v1/accounts/{account}/holds", tag = "holds",
+    params(("account" = String, Path, description = "Account number")),
+    responses((status = 200, description = "Open holds and their sum", body = Holds)),
+)]
+pub(super) async fn list_holds(
+    access: Access,
+    Path(account): Path<String>,
+) -> Result<Json<Holds>, Rejection> {
+    let account = input::routed_account(&access, &account)?;
+    Ok(Json(access.read(&ListHolds(account)).await?))
+}
+
+/// Returns a hold in any state.
+#[utoipa::path(
+    get, path = "/v1/accounts/{account}/holds/{hold}", tag = "holds",
+    params(
+        ("account" = String, Path, description = "Account number"),
+        ("hold" = String, Path, description = "Hold ID"),
+    ),
+    responses((status = 200, description = "The hold", body = Hold)),
+)]
+pub(super) async fn get_hold(
+    access: Access,
+    Path((account, hold)): Path<(String, String)>,
+) -> Result<Json<Hold>, Rejection> {
+    let account = input::routed_account(&access, &account)?;
+    let hold = hold_id(&hold)?;
+    Ok(Json(access.read(&GetHold { account, hold }).await?))
+}
+
+/// Captures a hold in full or in part and releases the remainder.
+#[utoipa::path(
+    post, path = "/v1/accounts/{account}/holds/{hold}/capture", tag = "holds", request_body = CaptureRequest,
+    params(
+        ("account" = String, Path, description = "Account number"),
+        ("hold" = String, Path, description = "Hold ID"),
+    ),
+    responses(
+        (status = 201, description = "Paid within the unit", body = Receipt),
+        (status = 202, description = "In transit to another unit", body = Receipt),
+    ),
+)]
+pub(super) async fn capture(
+    access: Access,
+    Path((account, hold)): Path<(String, String)>,
+    write: Write<CaptureRequest>,
+) -> Result<Reply, Rejection> {
+    let amount = write.body.amount.as_ref().map(Amount::check).transpose()?;
+    let text = input::text(&write.body.text)?;
+    let account = input::routed_account(&access, &account)?;
+    let to = input::account(&write.body.to)?;
+    if account == to {
+        return Err(Rejection::new(Code::RequestInvalid, "payer and payee must be different accounts"));
+    }
+    let (hold, same_unit) = (hold_id(&hold)?, access.unit().owns(to.slot()));
+    let work = CaptureHold { account, hold, to, same_unit, amount, text, key: write.key.as_str() };
+    Ok(access.once(&write.key, &work).await?)
+}
+
+/// Releases a hold.
+#[utoipa::path(
+    post, path = "/v1/accounts/{account}/holds/{hold}/release", tag = "holds", request_body = EmptyBody,
+    operation_id = "release_hold",
+    params(
+        ("account" = String, Path, description = "Account number"),
+        ("hold" = String, Path, description = "Hold ID"),
+    ),
+    responses((status = 201, description = "Released", body = Hold)),
+)]
+pub(super) async fn release(
+    access: Access,
+    Path((account, hold)): Path<(String, String)>,
+    write: Write<EmptyBody>,
+) -> Result<Reply, Rejection> {
+    let account = input::routed_account(&access, &account)?;
+    Ok(access.once(&write.key, &ReleaseHold { account, hold: hold_id(&hold)? }).await?)
+}

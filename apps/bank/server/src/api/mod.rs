@@ -1,0 +1,34 @@
+//! The HTTP layer: request types, handlers and read queries. Handlers reach the database only through [`access`].
+
+mod access;
+mod account_states;
+mod accounts;
+mod balance;
+mod bulk_transfers;
+mod business_day;
+mod camt053;
+mod catalog;
+mod credit_lines;
+mod customers;
+mod events;
+mod exchange;
+mod holds;
+mod kyc;
+mod loans;
+mod members;
+mod officers;
+pub(crate) mod openapi;
+mod orders;
+mod pain001;
+mod payments;
+mod postings;
+mod receivables;
+mod reports;
+pub(crate) mod routes;
+pub(crate) mod state;
+mod statement;
+mod suspense;
+mod time_deposits;
+mod trial_balance;
+mod vouchers;
+mod xml;

@@ -1,0 +1,188 @@
+//! Endpoints for cash deposits, cash withdrawals, transfers and interbank payments.
+
+use std::sync::Arc;
+
+use axum::extract::{Path, State};
+use dujiang_bank_domain::AccountNumber;
+use dujiang_sdk::{Code, Problem, Rejection, Reply, Unit, Write};
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::access::Access;
+use super::state::ApiState;
+use crate::common::input::{self, Amount};
+use crate::engine::instruction::{InstructionKind, PostingInstruction, Receipt};
+use crate::engine::payee::Payee;
+use crate::tasks::orders::OfficerOrder;
+
+/// Request for a cash deposit or withdrawal.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct CashRequest {
+    /// Amount.
+    amount: Amount,
+    /// Narrative, at most 140 characters.
+    #[serde(default)]
+    text: String,
+    /// Value date for staff corrections: at most 92 days before the booking day, and only within one unit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = Date)]
+    value_day: Option<Date>,
+}
+
+/// Request for a transfer.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct TransferRequest {
+    /// Payee account number.
+    pub(crate) to: String,
+    /// Amount.
+    pub(crate) amount: Amount,
+    /// Narrative, at most 140 characters.
+    #[serde(default)]
+    pub(crate) text: String,
+    /// Value date for staff corrections: at most 92 days before the booking day, and only within one unit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = Date)]
+    pub(crate) value_day: Option<Date>,
+}
+
+/// The body of a 202 response.
+#[derive(Debug, Serialize, ToSchema)]
+#[serde(untagged)]
+#[expect(dead_code, reason = "only describes the response in the OpenAPI document")]
+pub(crate) enum Accepted {
+    /// In transit to another unit or bank.
+    Posting(Receipt),
+    /// Pending approval.
+    Order(Box<OfficerOrder>),
+}
+
+/// Deposits cash.
+#[utoipa::path(
+    post, path = "/v1/accounts/{account}/deposits", tag = "postings", request_body = CashRequest,
+    params(("account" = String, Path, description = "Account number")),
+    responses(
+        (status = 201, description = "Posted", body = Receipt),
+        (status = 202, description = "Pending approval", body = OfficerOrder),
+    ),
+)]
+pub(super) async fn deposit(
+    access: Access,
+    Path(account): Path<String>,
+    write: Write<CashRequest>,
+) -> Result<Reply, Rejection> {
+    let to = input::routed_account(&access, &account)?;
+    let instruction = write.body.to_instruction(write.key.as_str(), InstructionKind::Deposit { to })?;
+    Ok(access.submit(instruction, write.body.value_day).await?)
+}
+
+/// Withdraws cash.
+#[utoipa::path(
+    post, path = "/v1/accounts/{account}/cash-withdrawals", tag = "postings", request_body = CashRequest,
+    params(("account" = String, Path, description = "Account number")),
+    responses(
+        (status = 201, description = "Posted", body = Receipt),
+        (status = 202, description = "Pending approval", body = OfficerOrder),
+    ),
+)]
+pub(super) async fn withdraw(
+    access: Access,
+    Path(account): Path<String>,
+    write: Write<CashRequest>,
+) -> Result<Reply, Rejection> {
+    let from = input::routed_account(&access, &account)?;
+    let instruction = write.body.to_instruction(write.key.as_str(), InstructionKind::Withdrawal { from })?;
+    Ok(access.submit(instruction, write.body.value_day).await?)
+}
+
+/// Transfers money: immediately within a unit, asynchronously between units.
+#[utoipa::path(
+    post, path = "/v1/accounts/{account}/transfers", tag = "postings", request_body = TransferRequest,
+    params(("account" = String, Path, description = "Account number of the payer")),
+    responses(
+        (status = 201, description = "Posted within the unit", body = Receipt),
+        (status = 202, description = "In transit to another unit, or pending approval", body = Accepted),
+    ),
+)]
+pub(super) async fn transfer(
+    access: Access,
+    Path(account): Path<String>,
+    write: Write<TransferRequest>,
+) -> Result<Reply, Rejection> {
+    let from = input::routed_account(&access, &account)?;
+    let instruction = write.body.to_instruction(access.unit(), write.key.as_str(), from)?;
+    Ok(access.submit(instruction, write.body.value_day).await?)
+}
+
+impl CashRequest {
+    /// Validates the request.
+    fn to_instruction(&self, key: &str, kind: InstructionKind) -> Result<PostingInstruction, Problem> {
+        Ok(PostingInstruction::new(key, kind, self.amount.check()?, input::text(&self.text)?))
+    }
+}
+
+impl TransferRequest {
+    /// Validates the request.
+    pub(crate) fn to_instruction(
+        &self,
+        unit: &Unit,
+        key: &str,
+        from: AccountNumber,
+    ) -> Result<PostingInstruction, Problem> {
+        let amount = self.amount.check()?;
+        let text = input::text(&self.text)?;
+        let to = input::account(&self.to)?;
+        if from == to {
+            return Err(Problem::new(Code::RequestInvalid, "payer and payee must be different accounts"));
+        }
+        let kind = InstructionKind::Transfer { from, to, same_unit: unit.owns(to.slot()) };
+        Ok(PostingInstruction::new(key, kind, amount, text))
+    }
+}
+
+/// A payment to an account of another bank.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct PaymentRequest {
+    /// Creditor bank's CNAPS code: 12 digits.
+    #[schema(example = "102651000015", pattern = "^[0-9]{12}$")]
+    bank: String,
+    /// Creditor account number: 1 to 34 of A-Z, a-z, 0-9 and '-'.
+    #[schema(example = "6222021234567890", pattern = "^[A-Za-z0-9-]{1,34}$")]
+    account: String,
+    /// Creditor name.
+    #[schema(min_length = 1, max_length = 140)]
+    name: String,
+    /// Amount.
+    amount: Amount,
+    /// Narrative, at most 140 characters.
+    #[serde(default)]
+    text: String,
+    /// The payer's reference, passed on to the creditor; at most 35 characters.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    end_to_end_id: Option<String>,
+}
+
+/// Pays to an account at another bank. Poll the posting for the final status.
+#[utoipa::path(
+    post, path = "/v1/accounts/{account}/payments", tag = "postings", request_body = PaymentRequest,
+    params(("account" = String, Path, description = "Account number of the payer")),
+    responses((status = 202, description = "In transit, or pending approval", body = Accepted)),
+)]
+pub(super) async fn pay(
+    State(state): State<Arc<ApiState>>,
+    access: Access,
+    Path(account): Path<String>,
+    write: Write<PaymentRequest>,
+) -> Result<Reply, Rejection> {
+    let from = input::routed_account(&access, &account)?;
+    let body = &write.body;
+    let amount = body.amount.check()?;
+    let text = input::text(&body.text)?;
+    let to = Payee::new(&body.bank, &body.account, &body.name, body.end_to_end_id.as_deref())?;
+    let kind = state.interbank_payment(from, to)?;
+    let instruction = PostingInstruction::new(write.key.as_str(), kind, amount, text);
+    Ok(access.submit(instruction, None).await?)
+}

@@ -1,0 +1,61 @@
+//! State and settings shared by all request handlers.
+
+use std::sync::Arc;
+
+use dujiang_sdk::{Batcher, Code, Problem};
+use tokio::sync::Semaphore;
+
+use super::xml::XmlWorker;
+use crate::clearing::adapter::ClearingConfig;
+use crate::engine::batch::PostingEngine;
+use crate::engine::instruction::InstructionKind;
+use crate::engine::lookup::AccountLookup;
+use crate::engine::payee::Payee;
+
+/// Concurrent batches per unit: one works while the other waits for its commit.
+const LANES: usize = 2;
+/// Concurrent event consumers per instance, limited to keep database connections free for payments.
+const READERS_MAX: usize = 4;
+
+/// State shared by all requests.
+pub(crate) struct ApiState {
+    pub(crate) postings: Batcher<PostingEngine>,
+    pub(crate) lookups: Batcher<AccountLookup>,
+    pub(crate) xml: XmlWorker,
+    /// Limits concurrent event consumers.
+    pub(crate) event_readers: Arc<Semaphore>,
+    pub(crate) clearing: Option<ClearingConfig>,
+    /// Whether customers must complete KYC before opening accounts.
+    pub(crate) require_kyc: bool,
+}
+
+impl ApiState {
+    pub(crate) fn new(clearing: Option<ClearingConfig>, require_kyc: bool) -> Self {
+        Self {
+            postings: Batcher::new(PostingEngine, LANES),
+            // A lookup takes under a millisecond; a second lane would only halve the batches.
+            lookups: Batcher::new(AccountLookup, 1),
+            xml: XmlWorker::default(),
+            event_readers: Arc::new(Semaphore::new(READERS_MAX)),
+            clearing,
+            require_kyc,
+        }
+    }
+}
+
+impl ApiState {
+    /// Builds an interbank payment; fails without a clearing system or if the payee is at this bank.
+    pub(crate) fn interbank_payment(
+        &self,
+        from: dujiang_bank_domain::AccountNumber,
+        to: Payee,
+    ) -> Result<InstructionKind, Problem> {
+        match &self.clearing {
+            None => Err(Problem::new(Code::Rejected, "no clearing system is configured")),
+            Some(others) if others.code == to.bank => {
+                Err(Problem::new(Code::RequestInvalid, "the account is at this bank; use a transfer"))
+            }
+            Some(_) => Ok(InstructionKind::Payment { from, to }),
+        }
+    }
+}

@@ -1,0 +1,186 @@
+//! Statement endpoint: a period's entries with opening, running and closing balances.
+
+use axum::Json;
+use axum::extract::Path;
+use dujiang_bank_domain::{AccountNumber, Currency, Money};
+use dujiang_sdk::{Code, Failure, Parameters, Rejection, Transaction, TransactionBody};
+use jiff::Timestamp;
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+use tokio_postgres::Row;
+use utoipa::{IntoParams, ToSchema};
+use uuid::Uuid;
+
+use super::access::Access;
+use crate::common::input;
+use crate::ledger::opening_balance::{account_currency, opening_balance};
+use crate::ledger::posting::PostingKind;
+
+/// Default page size.
+const PAGE_DEFAULT: u16 = 200;
+/// Maximum page size: a few hundred kilobytes.
+const PAGE_MAX: u16 = 1_000;
+
+/// The sum of the first day's entries up to the cursor.
+const BEFORE_CURSOR: &str = "
+    SELECT coalesce(sum(amount_minor), 0)::bigint AS minor FROM entries
+    WHERE account = $1 AND booking_day = $2 AND entry <= $3";
+const ENTRIES: &str = "
+    SELECT entry, posting, kind, entries.amount_minor, entries.booking_day, entries.value_day, text, reverses, created_at
+    FROM entries JOIN postings USING (posting)
+    WHERE entries.account = $1 AND entries.booking_day BETWEEN $2::date AND $3::date
+        AND (entries.booking_day > $2::date OR entry > $4)
+    ORDER BY entries.booking_day, entry LIMIT $5";
+
+/// Statement period and pagination.
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct Period {
+    /// The first booking day.
+    #[param(value_type = String, format = Date)]
+    from: Date,
+    /// The last booking day.
+    #[param(value_type = String, format = Date)]
+    to: Date,
+    /// Skips the first day's entries up to this number. Take it and `from` from `next` of the previous page.
+    after: Option<i64>,
+    /// Page size, 1 to 1,000. Defaults to 200.
+    #[param(minimum = 1, maximum = 1_000)]
+    limit: Option<u16>,
+}
+
+/// An entry of a statement.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(super) struct StatementEntry {
+    /// Entry number.
+    entry: i64,
+    /// Posting ID.
+    posting: Uuid,
+    /// Posting type.
+    kind: PostingKind,
+    /// Signed amount: positive for a credit, negative for a debit.
+    amount: Money,
+    /// Running balance.
+    balance: Money,
+    /// Booking date.
+    #[schema(value_type = String, format = Date)]
+    booking_day: Date,
+    /// Value date, from which interest accrues.
+    #[schema(value_type = String, format = Date)]
+    value_day: Date,
+    /// Narrative.
+    text: String,
+    /// The posting that this one reverses.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    reverses: Option<Uuid>,
+    /// Creation time.
+    #[schema(value_type = String, format = DateTime)]
+    created_at: Timestamp,
+}
+
+/// Cursor of the next page.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(super) struct Next {
+    /// The next request's `from`.
+    #[schema(value_type = String, format = Date)]
+    from: Date,
+    /// The next request's `after`.
+    after: i64,
+}
+
+/// An account statement. On every page, the opening balance plus the entries equals the closing balance.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(super) struct Statement {
+    /// Account number.
+    account: String,
+    /// Balance before the first of the entries.
+    opening: Money,
+    /// Entries, by booking day and number.
+    entries: Vec<StatementEntry>,
+    /// Balance after the last of them.
+    closing: Money,
+    /// Absent on the last page.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    next: Option<Next>,
+}
+
+impl StatementEntry {
+    /// Decodes an entry and advances the running balance.
+    fn from_row(row: &Row, currency: Currency, balance: &mut i64) -> Result<Self, Failure> {
+        let minor: i64 = row.try_get("amount_minor")?;
+        let after = balance.checked_add(minor);
+        *balance = after.ok_or_else(|| Failure::internal("balance overflow"))?;
+        Ok(Self {
+            entry: row.try_get("entry")?,
+            posting: row.try_get("posting")?,
+            kind: PostingKind::parse(row.try_get("kind")?)?,
+            amount: Money::new(minor, currency),
+            balance: Money::new(*balance, currency),
+            booking_day: row.try_get("booking_day")?,
+            value_day: row.try_get("value_day")?,
+            text: row.try_get("text")?,
+            reverses: row.try_get("reverses")?,
+            created_at: row.try_get("created_at")?,
+        })
+    }
+}
+
+struct GetStatement {
+    account: AccountNumber,
+    from: Date,
+    to: Date,
+    after: i64,
+    limit: u16,
+}
+
+impl TransactionBody for GetStatement {
+    type Output = Statement;
+    async fn run(&self, tx: &Transaction) -> Result<Statement, Failure> {
+        let account = self.account.to_string();
+        let currency = account_currency(tx, self.account).await?;
+        let skipped = tx.query_opt(BEFORE_CURSOR, &[&account, &self.from, &self.after]).await?;
+        let skipped: i64 = skipped.map(|row| row.try_get("minor")).transpose()?.unwrap_or_default();
+        let opening = opening_balance(tx, self.account, self.from).await?.checked_add(skipped);
+        let opening = opening.ok_or_else(|| Failure::internal("balance overflow"))?;
+        // The extra row indicates whether there is a next page.
+        let page_size = usize::from(self.limit);
+        let limit = i64::from(self.limit) + 1;
+        let rows = tx.query(ENTRIES, &[&account, &self.from, &self.to, &self.after, &limit]).await?;
+        let mut balance = opening;
+        let entries =
+            rows.iter().take(page_size).map(|row| StatementEntry::from_row(row, currency, &mut balance));
+        let entries = entries.collect::<Result<Vec<_>, _>>()?;
+        let last = entries.last().filter(|_| rows.len() > page_size);
+        Ok(Statement {
+            account,
+            opening: Money::new(opening, currency),
+            closing: Money::new(balance, currency),
+            next: last.map(|last| Next { from: last.booking_day, after: last.entry }),
+            entries,
+        })
+    }
+}
+
+/// Returns an account statement for a period.
+#[utoipa::path(
+    get, path = "/v1/accounts/{account}/statement", tag = "accounts",
+    params(("account" = String, Path, description = "Account number"), Period),
+    responses((status = 200, description = "The statement, or a page of it", body = Statement)),
+)]
+pub(super) async fn get_statement(
+    access: Access,
+    Path(account): Path<String>,
+    Parameters(period): Parameters<Period>,
+) -> Result<Json<Statement>, Rejection> {
+    let Period { from, to, after, limit } = period;
+    let limit = limit.unwrap_or(PAGE_DEFAULT);
+    if !(1..=PAGE_MAX).contains(&limit) {
+        return Err(Rejection::new(Code::RequestInvalid, format!("limit must be between 1 and {PAGE_MAX}")));
+    }
+    if from > to {
+        return Err(Rejection::new(Code::RequestInvalid, "the period ends before it begins"));
+    }
+    let account = input::routed_account(&access, &account)?;
+    Ok(Json(access.read(&GetStatement { account, from, to, after: after.unwrap_or(0), limit }).await?))
+}

@@ -1,0 +1,143 @@
+//! Endpoints to place, list and release suspense items.
+
+use axum::Json;
+use axum::extract::Path;
+use dujiang_bank_domain::{AccountNumber, Money};
+use dujiang_sdk::{Failure, Rejection, Reply, Transaction, TransactionBody, Write};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use tokio_postgres::Row;
+use utoipa::ToSchema;
+use uuid::Uuid;
+
+use super::access::Access;
+use crate::common::input::{self, Amount};
+use crate::common::rows::currency_of;
+use crate::engine::instruction::Receipt;
+use crate::tasks::orders::OfficerOrder;
+use crate::tasks::task::Task;
+
+/// Maximum items listed.
+const OPEN_MAX: i64 = 500;
+
+const OPEN: &str = "
+    SELECT item, suspense.amount_minor, suspense.currency, text, suspense.created_at
+    FROM suspense JOIN postings ON posting = item
+    WHERE suspense.account = $1 AND ended_by IS NULL ORDER BY item LIMIT $2";
+
+/// Request to place cash in suspense.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SuspenseRequest {
+    /// Amount.
+    amount: Amount,
+    /// The depositor and the reason, at most 140 characters.
+    text: String,
+}
+
+/// Request to release a suspense item.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(super) struct SuspenseReleaseRequest {
+    /// Account in this unit to credit. Omit it for a cash refund.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    to: Option<String>,
+    /// Resolution, at most 140 characters.
+    #[serde(default)]
+    text: String,
+}
+
+/// An open suspense item.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(super) struct SuspenseItem {
+    /// ID of the originating posting.
+    item: Uuid,
+    /// Amount.
+    amount: Money,
+    /// Narrative.
+    text: String,
+    /// Creation time.
+    #[schema(value_type = String, format = DateTime)]
+    created_at: Timestamp,
+}
+
+impl SuspenseItem {
+    fn from_row(row: &Row) -> Result<Self, Failure> {
+        Ok(Self {
+            item: row.try_get("item")?,
+            amount: Money::new(row.try_get("amount_minor")?, currency_of(row)?),
+            text: row.try_get("text")?,
+            created_at: row.try_get("created_at")?,
+        })
+    }
+}
+
+struct ListSuspense(AccountNumber);
+
+impl TransactionBody for ListSuspense {
+    type Output = Vec<SuspenseItem>;
+    async fn run(&self, tx: &Transaction) -> Result<Vec<SuspenseItem>, Failure> {
+        tx.query(OPEN, &[&self.0.to_string(), &OPEN_MAX]).await?.iter().map(SuspenseItem::from_row).collect()
+    }
+}
+
+/// Places cash in suspense for an account that cannot be credited.
+#[utoipa::path(
+    post, path = "/v1/accounts/{account}/suspense", tag = "suspense", request_body = SuspenseRequest,
+    params(("account" = String, Path, description = "Account number for which the funds were received")),
+    responses(
+        (status = 201, description = "Placed in suspense", body = Receipt),
+        (status = 202, description = "Pending approval", body = OfficerOrder),
+    ),
+)]
+pub(super) async fn place_in_suspense(
+    access: Access,
+    Path(account): Path<String>,
+    write: Write<SuspenseRequest>,
+) -> Result<Reply, Rejection> {
+    let amount = write.body.amount.check()?;
+    let text = input::text(&write.body.text)?;
+    let account = input::routed_account(&access, &account)?;
+    let task = Task::Suspense { account, amount, text: text.to_owned() };
+    Ok(access.execute(&write.key, task).await?)
+}
+
+/// Lists up to 500 open suspense items of an account, oldest first.
+#[utoipa::path(
+    get, path = "/v1/accounts/{account}/suspense", tag = "suspense",
+    params(("account" = String, Path, description = "Account number for which the funds were received")),
+    responses((status = 200, description = "Open suspense items", body = Vec<SuspenseItem>)),
+)]
+pub(super) async fn list_suspense(
+    access: Access,
+    Path(account): Path<String>,
+) -> Result<Json<Vec<SuspenseItem>>, Rejection> {
+    let account = input::routed_account(&access, &account)?;
+    Ok(Json(access.read(&ListSuspense(account)).await?))
+}
+
+/// Credits a suspense item to an account or refunds it in cash.
+#[utoipa::path(
+    post, path = "/v1/accounts/{account}/suspense/{item}/release", tag = "suspense", request_body = SuspenseReleaseRequest,
+    operation_id = "release_suspense",
+    params(
+        ("account" = String, Path, description = "Account number for which the funds were received"),
+        ("item" = String, Path, description = "Suspense item ID"),
+    ),
+    responses(
+        (status = 201, description = "Credited or refunded", body = Receipt),
+        (status = 202, description = "Pending approval", body = OfficerOrder),
+    ),
+)]
+pub(super) async fn release(
+    access: Access,
+    Path((account, item)): Path<(String, String)>,
+    write: Write<SuspenseReleaseRequest>,
+) -> Result<Reply, Rejection> {
+    let text = input::text(&write.body.text)?;
+    let account = input::routed_account(&access, &account)?;
+    let to = write.body.to.as_deref().map(|to| input::routed_account(&access, to)).transpose()?;
+    let item = input::posting(&item)?;
+    let task = Task::SuspenseRelease { account, item, to, text: text.to_owned() };
+    Ok(access.execute(&write.key, task).await?)
+}

@@ -1,0 +1,146 @@
+//! Wires the bank's routes, inter-unit messages and background jobs into the platform SDK.
+
+use std::sync::Arc;
+
+use axum::Router;
+use dujiang_sdk::{
+    Application, Claims, Failure, Message, MessageOutcome, Migration, Transaction, Unit, UnitContext,
+};
+use jiff::civil::{Date, Time};
+use prometheus_client::registry::Registry;
+
+use crate::api::openapi;
+use crate::api::routes::{instance_router, router};
+use crate::api::state::ApiState;
+use crate::catalog::changes::{self, CATALOG_MESSAGE};
+use crate::clearing::adapter::ClearingConfig;
+use crate::common::broadcast::log_rejection;
+use crate::jobs::end_of_day::metrics::Metrics;
+use crate::jobs::end_of_day::runner;
+use crate::jobs::{clearing, gl_aggregation, hold_expiry};
+use crate::operations::exchange::rates::{self, EXCHANGE_RATE_MESSAGE};
+use crate::operations::payments::cross_unit;
+use crate::operations::payments::recalls::{self, RECALL_MESSAGE};
+use crate::operations::staff::{self, STAFF_MESSAGE};
+use crate::policy::principal::caller_name;
+use crate::schema::{self, MIGRATIONS};
+
+/// Settings of a bank instance.
+#[derive(Default)]
+pub struct BankConfig {
+    /// Daily cut-off time in China; `None` for manual cut-offs.
+    pub cut_off: Option<Time>,
+    /// First business day of new units. Defaults to today.
+    pub first_day: Option<Date>,
+    /// The clearing system. Without one, interbank payments are rejected.
+    pub clearing: Option<ClearingConfig>,
+    /// Whether customers must complete KYC before opening accounts.
+    pub require_kyc: bool,
+}
+
+/// The bank as a platform application. Cheap to clone.
+#[derive(Clone)]
+pub struct Bank {
+    api: Arc<ApiState>,
+    cut_off: Option<Time>,
+    end_of_day_metrics: Metrics,
+    migrations: &'static [Migration],
+}
+
+impl Default for Bank {
+    fn default() -> Self {
+        Self::new(BankConfig::default())
+    }
+}
+
+impl Bank {
+    /// Creates the application. It connects to nothing until a server runs it.
+    pub fn new(config: BankConfig) -> Self {
+        Self {
+            api: Arc::new(ApiState::new(config.clearing, config.require_kyc)),
+            cut_off: config.cut_off,
+            end_of_day_metrics: Metrics::default(),
+            migrations: config.first_day.map_or(MIGRATIONS, |day| schema::migrations(MIGRATIONS, day)),
+        }
+    }
+}
+
+impl Application for Bank {
+    const NAME: &'static str = "bank";
+    const KEY_LOOKUP_SQL: &'static str = "
+        SELECT 1 FROM postings WHERE idempotency_key = $1
+        UNION ALL SELECT 1 FROM holds WHERE idempotency_key = $1";
+
+    fn caller(claims: &Claims) -> String {
+        caller_name(claims)
+    }
+
+    fn migrations(&self) -> &'static [Migration] {
+        self.migrations
+    }
+
+    fn unit_routes(&self) -> Router {
+        Router::from(router()).with_state(Arc::clone(&self.api))
+    }
+
+    fn instance_routes(&self) -> Router {
+        instance_router().into()
+    }
+
+    fn openapi(&self) -> utoipa::openapi::OpenApi {
+        openapi::complete(router().into_openapi().merge_from(instance_router().into_openapi()))
+    }
+
+    async fn receive(&self, tx: &Transaction, unit: &Unit, message: &Message) -> Result<(), Failure> {
+        match message.kind.as_str() {
+            CATALOG_MESSAGE => changes::receive(tx, message).await,
+            EXCHANGE_RATE_MESSAGE => rates::receive(tx, message).await,
+            STAFF_MESSAGE => staff::receive(tx, message).await,
+            RECALL_MESSAGE => recalls::receive(tx, message).await,
+            _ => cross_unit::receive(tx, unit, message).await,
+        }
+    }
+
+    async fn settle(
+        &self,
+        tx: &Transaction,
+        message: &Message,
+        outcome: &MessageOutcome,
+    ) -> Result<(), Failure> {
+        match message.kind.as_str() {
+            CATALOG_MESSAGE | EXCHANGE_RATE_MESSAGE | STAFF_MESSAGE => {
+                log_rejection(message, outcome);
+                Ok(())
+            }
+            RECALL_MESSAGE => recalls::settle(tx, message, outcome).await,
+            _ => cross_unit::settle(tx, message, outcome).await,
+        }
+    }
+
+    async fn background(&self, unit: UnitContext) {
+        let clearing = async {
+            if let Some(config) = &self.api.clearing {
+                clearing::run(unit.clone(), config).await;
+            }
+        };
+        let end_of_day = runner::run(unit.clone(), self.cut_off, &self.end_of_day_metrics);
+        let tallies = gl_aggregation::run(unit.clone());
+        tokio::join!(end_of_day, tallies, hold_expiry::expire(unit.clone()), clearing);
+    }
+
+    fn register(&self, metrics: &mut Registry) {
+        self.end_of_day_metrics.register(metrics);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn routes_do_not_conflict() {
+        // Duplicate routes panic when the router is built.
+        assert!(!Bank::default().openapi().paths.paths.is_empty());
+        let _router = Bank::default().unit_routes();
+    }
+}

@@ -1,0 +1,430 @@
+//! Translates stored product versions and customer agreements into the auditor's model.
+
+use dujiang_bank_auditor::input::{
+    DayCount, Deposit, DepositTerms, Fixing, FloatingTerms, Loan, Method, NoticeCancellation, NoticeRecord,
+    PrepaymentRecord, Product, RateRef, Remainder, Revolving, RollConvention, Term, Tier, TimeDeposit,
+};
+use dujiang_bank_domain::Money;
+use jiff::civil::Date;
+use serde::Deserialize;
+use serde_json::Value;
+
+/// A product class and its general ledger codes.
+pub(super) struct Class {
+    name: &'static str,
+    /// Code of the principal.
+    pub(super) principal: &'static str,
+    /// Codes of the related accruals and allowances.
+    pub(super) accruals: &'static [&'static str],
+}
+
+/// Interest payable.
+const CURRENT: &[&str] = &["223101"];
+const TERM: &[&str] = &["223102"];
+/// Interest receivable, penalty receivable and loss allowance.
+const LOAN: &[&str] = &["113201", "113202", "130401"];
+
+static CLASSES: [Class; 8] = [
+    Class { name: "personal-current", principal: "201101", accruals: CURRENT },
+    Class { name: "personal-term", principal: "201102", accruals: TERM },
+    Class { name: "company-current", principal: "201103", accruals: CURRENT },
+    Class { name: "company-term", principal: "201104", accruals: TERM },
+    Class { name: "notice", principal: "201105", accruals: TERM },
+    Class { name: "personal-loan", principal: "130301", accruals: LOAN },
+    Class { name: "farmer-loan", principal: "130302", accruals: LOAN },
+    Class { name: "company-loan", principal: "130303", accruals: LOAN },
+];
+
+impl Class {
+    /// The class named by the prefix of a product code.
+    pub(super) fn of(product: &str) -> Option<&'static Self> {
+        let name = product.split('.').next()?;
+        CLASSES.iter().find(|class| class.name == name)
+    }
+}
+
+/// The terms of accounts opened under a version, or `None` if they changed during the account's life.
+pub(super) fn in_force(versions: &[Value], opened_under: i32) -> Option<&Value> {
+    let own = versions.get(usize::try_from(opened_under).ok()?.checked_sub(1)?)?;
+    let follows = own["version_policy"]["kind"] == "day";
+    let changes = follows && versions.iter().any(|other| other["kind"] != own["kind"]);
+    (!changes).then(|| &own["kind"])
+}
+
+/// The stored agreement of one account.
+pub(super) struct StoredAgreement {
+    /// Loan principal.
+    pub(super) lent_minor: Option<i64>,
+    pub(super) agreement: Option<Value>,
+    /// Prepayments.
+    pub(super) early: Option<Value>,
+    /// Time deposit contract versions by effective date.
+    pub(super) contract: Option<Value>,
+}
+
+impl StoredAgreement {
+    /// The auditor's product, or `None` if it does not support the terms.
+    pub(super) fn product(&self, class: &Class, kind: &Value) -> Option<Product> {
+        match (kind["type"].as_str()?, class.accruals) {
+            ("current", [accrued]) => {
+                let terms = terms(&kind["interest"])?;
+                Some(Product::Deposit(Deposit { accrued: (*accrued).to_owned(), terms }))
+            }
+            ("fixed_term" | "notice_deposit", [accrued]) => {
+                time_deposit(kind, accrued, &Vec::deserialize(self.contract.as_ref()?).ok()?)
+            }
+            ("term_loan" | "revolving_credit", [interest, penalty, allowance]) => {
+                self.loan(kind, [interest, penalty, allowance]).map(Product::Loan)
+            }
+            _ => None,
+        }
+    }
+
+    fn loan(&self, kind: &Value, [accrued, penalty_accrued, allowance]: [&str; 3]) -> Option<Loan> {
+        let agreement = self.agreement.as_ref()?;
+        let (terms, penalty) = (&agreement["terms"], &agreement["penalty"]);
+        Some(Loan {
+            principal_minor: self.lent_minor?,
+            rate: terms["rate"].as_str()?.to_owned(),
+            floating: match &agreement["floating"] {
+                Value::Null => None,
+                floating => Some(FloatingTerms {
+                    rate: rate_of(&floating["rate"])?,
+                    at_new_year: floating["repricing"] == "new_year",
+                }),
+            },
+            method: match terms["method"].as_str()? {
+                "equal_instalments" => Method::EqualInstalments,
+                "equal_principal" => Method::EqualPrincipal,
+                "bullet" => Method::Bullet,
+                _ => return None,
+            },
+            days: match &terms["count"] {
+                count if count == "whole_months" => DayCount::Months,
+                count => DayCount::deserialize(&count["days"]).ok()?,
+            },
+            every_months: number(&terms["every_months"])?,
+            periods: number(&terms["periods"])?,
+            penalty_factor: penalty["factor"].as_str()?.to_owned(),
+            penalty_compounds: penalty["compounds"].as_bool()?,
+            penalty_days: DayCount::deserialize(&penalty["day_count"]).ok()?,
+            grace_days: number(&penalty["grace_days"])?,
+            convention: match &agreement["business_days"] {
+                Value::Null => None,
+                name => Some(business_day_convention(name)?),
+            },
+            accrued: accrued.to_owned(),
+            penalty_accrued: penalty_accrued.to_owned(),
+            allowance: allowance.to_owned(),
+            revolving: match &agreement["credit"] {
+                Value::Null => None,
+                credit => Some(revolving(credit)?),
+            },
+            prepayments: match &self.early {
+                None => Vec::new(),
+                Some(early) => repaid_early(early, kind["early"]["effect"] == "shorter_term")?,
+            },
+            // Set later from the write-off entry.
+            written_off: None,
+        })
+    }
+}
+
+fn number<T: TryFrom<u64>>(value: &Value) -> Option<T> {
+    T::try_from(value.as_u64()?).ok()
+}
+
+fn business_day_convention(name: &Value) -> Option<RollConvention> {
+    match name.as_str()? {
+        "following" => Some(RollConvention::Following),
+        "modified_following" => Some(RollConvention::ModifiedFollowing),
+        "preceding" => Some(RollConvention::Preceding),
+        _ => None,
+    }
+}
+
+fn repaid_early(early: &Value, shorter: bool) -> Option<Vec<PrepaymentRecord>> {
+    let one = |early: &Value| {
+        let on = Date::deserialize(&early["on"]).ok()?;
+        Some(PrepaymentRecord { on, minor: early["minor"].as_i64()?, shorter })
+    };
+    early.as_array()?.iter().map(one).collect()
+}
+
+/// Revolving credit terms. Only monthly billing at a single daily rate is supported.
+fn revolving(credit: &Value) -> Option<Revolving> {
+    let DepositTerms { tiers, fixing, days, settles_in, settles_on, whole_units, remainder, .. } =
+        terms(&credit["interest"])?;
+    let [Tier { rate, .. }] = <[Tier; 1]>::try_from(tiers).ok()?;
+    let expected = fixing == Fixing::EachDay && settles_in.len() == 12 && !whole_units;
+    let (flat, share) = (&credit["minimum_payment"]["flat"], &credit["minimum_payment"]["share"]);
+    let (minimum, minimum_minor) = match flat["minor"].as_i64() {
+        Some(minor) => ("0%", minor),
+        None if share["max_minor"].is_null() => (share["rate"].as_str()?, share["min_minor"].as_i64()?),
+        None => return None,
+    };
+    (expected && remainder == Remainder::Carried).then(|| Revolving {
+        rate,
+        days,
+        billed_on: settles_on,
+        minimum: minimum.to_owned(),
+        minimum_minor,
+    })
+}
+
+/// A time deposit contract from an effective date; `None` once fully withdrawn.
+#[derive(Debug, Deserialize)]
+struct ContractVersion {
+    since: Date,
+    contract: Option<Contract>,
+}
+
+#[derive(Debug, Deserialize)]
+struct Contract {
+    deposit: StoredDeposit,
+    #[serde(default)]
+    renews: bool,
+    /// The pending withdrawal notice.
+    notice: Option<NoticeRecord>,
+}
+
+#[derive(Debug, Deserialize)]
+struct StoredDeposit {
+    principal: Money,
+    /// Fixed term, if any.
+    months: Option<u16>,
+    /// Lapsed or cancelled notices that still forfeit interest.
+    #[serde(default)]
+    lapsed: Vec<NoticeRecord>,
+}
+
+fn time_deposit(kind: &Value, accrued: &str, versions: &[ContractVersion]) -> Option<Product> {
+    // A deposit withdrawn on its opening day earns no interest.
+    let Some(first) = &versions.first()?.contract else { return Some(Product::Plain) };
+    let (rate, term) = match first.deposit.months {
+        None => (rate_of(&kind["rate"])?, None),
+        Some(months) => (rate_of_term(&kind["rates"], months)?, Some(term(kind, months, first.renews)?)),
+    };
+    Some(Product::Time(TimeDeposit {
+        accrued: accrued.to_owned(),
+        rate,
+        current: rate_of(&kind["current_rate"])?,
+        term,
+        notice_terms: match &kind["notice"] {
+            Value::Null => None,
+            notice => Some((number(&notice["notice_days"])?, notice["withdrawal_min_minor"].as_i64()?)),
+        },
+        notices: notices(versions)?,
+        tax: match &kind["tax"] {
+            Value::Null => None,
+            tax => Some(rate_of(tax)?),
+        },
+    }))
+}
+
+/// The rate of the longest tier that does not exceed `months`.
+fn rate_of_term(tiers: &Value, months: u16) -> Option<RateRef> {
+    let reached = |tier: &&Value| tier["from_months"].as_u64().is_some_and(|from| from <= months.into());
+    rate_of(&tiers.as_array()?.iter().rfind(reached)?["rate"])
+}
+
+fn term(kind: &Value, months: u16, renews: bool) -> Option<Term> {
+    Some(Term {
+        months,
+        days: match kind["count"].as_str()? {
+            "whole_months" => DayCount::Months,
+            "actual_days" => DayCount::Act360,
+            _ => return None,
+        },
+        renews,
+        convention: match &kind["business_days"] {
+            Value::Null => None,
+            name => Some(business_day_convention(name)?),
+        },
+    })
+}
+
+/// Reconstructs withdrawal notices from end-of-day contract versions, their only record.
+///
+/// Returns `None` if a notice was cancelled on the day of an unrelated withdrawal: their order is unknown and
+/// affects the interest. A withdrawal on the notified day counts as fulfilling the notice.
+fn notices(versions: &[ContractVersion]) -> Option<Vec<NoticeRecord>> {
+    let mut given = Vec::new();
+    let (mut previous, mut minor): (Option<NoticeRecord>, i64) = (None, 0);
+    for ContractVersion { since, contract } in versions {
+        let current = contract.as_ref().and_then(|contract| contract.notice.clone());
+        let left = contract.as_ref().map_or(0, |contract| contract.deposit.principal.minor);
+        let withdrawn = left < minor;
+        if let Some(ended) = previous.filter(|previous| current.as_ref() != Some(previous)) {
+            let on_schedule = ended.withdraws < *since || ended.withdraws == *since && withdrawn;
+            if withdrawn && !on_schedule {
+                return None;
+            }
+            let taken_back = (!on_schedule).then(|| NoticeCancellation::at_end_of(*since));
+            given.push(NoticeRecord { cancelled: taken_back, ..ended });
+        }
+        // A notice given and cancelled on the same day does not affect that day's withdrawals.
+        let lapsed = contract.iter().flat_map(|contract| &contract.deposit.lapsed);
+        given.extend(lapsed.filter(|notice| notice.given == *since).map(|notice| NoticeRecord {
+            cancelled: Some(NoticeCancellation::at_end_of(*since)),
+            ..notice.clone()
+        }));
+        (previous, minor) = (current, left);
+    }
+    given.extend(previous);
+    Some(given)
+}
+
+fn terms(interest: &Value) -> Option<DepositTerms> {
+    let (rule, rate) = interest["rate"].as_object()?.iter().next()?;
+    let tier =
+        |tier: &Value| Some(Tier { from_minor: tier["from_minor"].as_i64()?, rate: rate_of(&tier["rate"])? });
+    let tiers = match rule.as_str() {
+        "single" => vec![Tier { from_minor: 0, rate: rate_of(rate)? }],
+        "whole_balance" | "marginal" => rate.as_array()?.iter().map(tier).collect::<Option<_>>()?,
+        _ => return None,
+    };
+    let (settles_in, settles_on) = settlement(&interest["settlement"])?;
+    Some(DepositTerms {
+        tiers,
+        marginal: rule == "marginal",
+        fixing: match interest["fixing"].as_str()? {
+            "each_day" => Fixing::EachDay,
+            "settlement_day" => Fixing::SettlementDay,
+            "opening_day" => Fixing::OpeningDay,
+            _ => return None,
+        },
+        days: DayCount::deserialize(&interest["day_count"]).ok()?,
+        settles_in,
+        settles_on,
+        compounds: interest["compounds"].as_bool()?,
+        whole_units: interest["bearing"] == "major_units",
+        remainder: if interest["remainder"] == "dropped" { Remainder::Dropped } else { Remainder::Carried },
+        tax: match &interest["tax"] {
+            Value::Null => None,
+            tax => Some(rate_of(tax)?),
+        },
+        overdraft: match &interest["overdraft"] {
+            Value::Null => None,
+            overdraft => Some(rate_of(overdraft)?),
+        },
+    })
+}
+
+fn rate_of(source: &Value) -> Option<RateRef> {
+    if let Some(rate) = source["fixed"].as_str() {
+        return Some(RateRef::Fixed(rate.to_owned()));
+    }
+    let posted = &source["posted"];
+    let spread = posted["spread"].as_str().unwrap_or("0%");
+    Some(RateRef::Posted(posted["name"].as_str()?.to_owned(), spread.to_owned()))
+}
+
+/// Settlement months and day of the month.
+fn settlement(when: &Value) -> Option<(Vec<i8>, i8)> {
+    if when == "at_end" {
+        return Some((Vec::new(), 1));
+    }
+    let (how, when) = when.as_object()?.iter().next()?;
+    let number = |field: &str| i8::try_from(when[field].as_i64()?).ok();
+    let months = match how.as_str() {
+        "monthly" => (1..=12).collect(),
+        "quarterly" => vec![3, 6, 9, 12],
+        "yearly" => vec![number("month")?],
+        _ => return None,
+    };
+    Some((months, number("day")?))
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::civil::date;
+    use serde_json::json;
+
+    use super::*;
+
+    fn version(rate: &str, holds: &str) -> Value {
+        json!({"version_policy": {"kind": holds}, "kind": {"type": "current", "interest": {
+            "rate": {"marginal": [{"from_minor": 0, "rate": {"fixed": rate}},
+                {"from_minor": 500, "rate": {"posted": {"name": "current", "spread": "-0.1%"}}}]},
+            "fixing": "each_day", "day_count": "ACT/365F", "settlement": {"monthly": {"day": 31}}, "compounds": false}}})
+    }
+
+    #[test]
+    fn resolves_only_constant_terms() {
+        let (old, new) = (version("1%", "opening"), version("2%", "opening"));
+        let versions = terms(&in_force(&[old.clone(), new.clone()], 1).unwrap()["interest"]).unwrap();
+        assert_eq!(versions.tiers[0].rate, RateRef::Fixed("1%".into()));
+        assert_eq!(versions.tiers[1].rate, RateRef::Posted("current".into(), "-0.1%".into()));
+        assert!(versions.marginal && !versions.compounds && versions.tax.is_none());
+        assert_eq!(
+            (versions.settles_in.len(), versions.settles_on, versions.days),
+            (12, 31, DayCount::Act365F)
+        );
+        assert_eq!(in_force(&[version("1%", "day"), new], 1), None, "the terms follow later versions");
+        assert!(in_force(&[version("1%", "day"), version("1%", "day")], 2).is_some());
+        assert_eq!(in_force(&[old], 2), None, "there is no such version");
+    }
+
+    const fn february(day: i8) -> Date {
+        date(2026, 2, day)
+    }
+
+    /// A notice deposit from a day in February, with its balance in yuan, pending notice and lapsed notices.
+    fn version_on(day: i8, yuan: i64, notice: Option<&Value>, lapsed: &[&Value]) -> Value {
+        let deposit = json!({"principal": {"minor": yuan * 100, "currency": "CNY"}, "opened": "2026-02-01", "lapsed": lapsed});
+        json!({"since": february(day), "contract": {"type": "notice", "deposit": deposit, "notice": notice}})
+    }
+
+    fn read(versions: &[Value]) -> Option<Vec<NoticeRecord>> {
+        notices(&Vec::deserialize(&Value::from(versions)).unwrap())
+    }
+
+    #[test]
+    fn reconstructs_notices() {
+        let document = |given, withdraws| json!({"given": february(given), "withdraws": february(withdraws), "minor": 500});
+        let notice = |given, withdraws, back: Option<i8>| NoticeRecord {
+            given: february(given),
+            withdraws: february(withdraws),
+            minor: 500,
+            cancelled: back.map(|day| NoticeCancellation::at_end_of(february(day))),
+        };
+        let (first, second) = (document(3, 10), document(10, 17));
+        let opened = version_on(1, 10, None, &[]);
+        let current = version_on(3, 10, Some(&first), &[]);
+        // Versions after the notice, and the expected notices.
+        for (later, expected) in [
+            (vec![], Some(vec![notice(3, 10, None)])),
+            (vec![version_on(5, 5, Some(&first), &[])], Some(vec![notice(3, 10, None)])),
+            (vec![version_on(5, 10, None, &[&first])], Some(vec![notice(3, 10, Some(5))])),
+            (vec![version_on(10, 5, None, &[])], Some(vec![notice(3, 10, None)])),
+            (vec![version_on(10, 10, None, &[&first])], Some(vec![notice(3, 10, Some(10))])),
+            (vec![version_on(11, 5, None, &[])], Some(vec![notice(3, 10, None)])),
+            (
+                vec![version_on(10, 5, Some(&second), &[])],
+                Some(vec![notice(3, 10, None), notice(10, 17, None)]),
+            ),
+            (
+                vec![version_on(12, 10, None, &[&first, &document(12, 19)])],
+                Some(vec![notice(3, 10, None), notice(12, 19, Some(12))]),
+            ),
+            // Cancellation and withdrawal on the same day are ambiguous.
+            (vec![version_on(5, 5, None, &[])], None),
+            (vec![json!({"since": february(5), "contract": null})], None),
+        ] {
+            let all = [&[opened.clone(), current.clone()][..], &later].concat();
+            assert_eq!(read(&all), expected, "{later:?}");
+        }
+    }
+
+    #[test]
+    fn same_day_withdrawal_earns_nothing() {
+        let kind = json!({"type": "fixed_term"});
+        let contract = json!([{"since": february(1), "contract": null}]);
+        let agreed =
+            StoredAgreement { lent_minor: None, agreement: None, early: None, contract: Some(contract) };
+        let class = Class::of("personal-term.saving").unwrap();
+        assert_eq!(agreed.product(class, &kind), Some(Product::Plain));
+        assert_eq!(agreed.product(Class::of("personal-loan").unwrap(), &kind), None);
+    }
+}

@@ -1,0 +1,278 @@
+//! Extracts a unit's ledger from the database into the auditor's input model.
+
+use std::collections::{BTreeMap, HashMap};
+
+use dujiang_bank_auditor::input::{
+    Account, AuditInput, BookingEntity, Clearing, Entry, Exchanges, Kind, Product, Receivables,
+    ReportedBalance,
+};
+use dujiang_sdk::{BoundStatement, Failure, Transaction, TransactionBody, UnitContext};
+use jiff::civil::Date;
+use serde_json::Value;
+use tokio_postgres::Row;
+
+use super::agreements::{Class, StoredAgreement, in_force};
+use super::conditions::{self, AccountOpening, Launch};
+use super::queries::{
+    self, AUDIT_ENTRIES_QUERY, AUDIT_SNAPSHOT_QUERIES, announced, closing, currency, exchange, exchange_rate,
+    holidays, kind, line, number, parse_gl_key, rate, risk,
+};
+
+/// Entries per read; fits well within the transaction timeout.
+const PAGE: i64 = 50_000;
+/// Internal accounts for transfers between units and banks, carried by the centre.
+const SETTLEMENT_ACCOUNTS: [(&str, &str); 4] =
+    [("in_transit", "300101"), ("clearing", "300104"), ("nostro", "100302"), ("suspense", "224101")];
+const CASH: &str = "100101";
+/// Customer receivables other than loans.
+const RECEIVABLES: &str = "122102";
+/// Loss allowance for loans and overdrafts.
+const ALLOWANCE: &str = "130401";
+/// Retained earnings.
+const RETAINED: &str = "410401";
+/// The settlement member, and the head-office branch of every member.
+const CENTRE: &str = "0000";
+
+/// The auditor's input for one unit. It excludes the clearing system's payment list.
+#[derive(Debug)]
+pub struct AuditExtract {
+    /// The ledger data.
+    pub input: AuditInput,
+    /// Count of accounts whose interest cannot be recomputed, by product: the terms changed or are
+    /// unsupported, or a notice cancellation and a withdrawal fall on the same day.
+    pub skipped: BTreeMap<String, u64>,
+    /// Index of each account in the ledger data.
+    indexes: HashMap<String, usize>,
+}
+
+impl AuditExtract {
+    /// Extracts a unit's ledger.
+    pub async fn read(unit: &UnitContext) -> Result<Self, Failure> {
+        let mut extract = Self::from_snapshot(&unit.read(&Snapshot).await?)?;
+        let mut page = Page { through: extract.input.closed_through, after: 0 };
+        loop {
+            let rows = unit.read(&page).await?;
+            let Some(last) = rows.last() else { return Ok(extract) };
+            page.after = last.try_get("entry")?;
+            extract.add(&rows)?;
+        }
+    }
+
+    /// Builds the extract from the results of [`AUDIT_SNAPSHOT_QUERIES`], without the entries of closed days.
+    pub fn from_snapshot(snapshot: &[Vec<Row>; AUDIT_SNAPSHOT_QUERIES.len()]) -> Result<Self, Failure> {
+        let [
+            through,
+            accounts,
+            products,
+            rates,
+            closings,
+            trial,
+            later,
+            tables,
+            exchange_rates,
+            exchanges,
+            restricted,
+            dormant,
+            launches,
+        ] = snapshot;
+        let through = through.first().ok_or_else(|| Failure::internal("the unit has no business day"))?;
+        let clearing = Clearing {
+            centre: CENTRE.to_owned(),
+            desk: CENTRE.to_owned(),
+            branches: "300102".to_owned(),
+            members: "300103".to_owned(),
+        };
+        let input = AuditInput {
+            closed_through: through.try_get("day")?,
+            accounts: Vec::with_capacity(accounts.len()),
+            entries: Vec::new(),
+            conditions: Vec::new(),
+            rates: rates.iter().map(rate).collect::<Result<_, _>>()?,
+            risk: announced(tables, "loan-risk", risk)?,
+            holidays: announced(tables, "holidays", holidays)?,
+            closings: closings.iter().map(closing).collect::<Result<_, _>>()?,
+            clearing: Some(clearing),
+            receivables: Some(Receivables {
+                code: RECEIVABLES.to_owned(),
+                restricted: restricted.iter().map(|row| row.try_get("account")).collect::<Result<_, _>>()?,
+                dormant: dormant.iter().map(queries::dormant).collect::<Result<_, _>>()?,
+                // Prepayment fees are not extracted.
+                income_complete: false,
+            }),
+            interbank: None,
+            overdraft_allowance: Some(ALLOWANCE.to_owned()),
+            retained_profit: Some(RETAINED.to_owned()),
+            exchanges: Exchanges {
+                rates: exchange_rates.iter().map(exchange_rate).collect::<Result<_, _>>()?,
+                deals: exchanges.iter().map(exchange).collect::<Result<_, _>>()?,
+            },
+            balances: Vec::with_capacity(accounts.len()),
+            trial: trial.iter().map(line).collect::<Result<_, _>>()?,
+        };
+        let mut extract = Self { input, skipped: BTreeMap::new(), indexes: HashMap::new() };
+        let mut lines: HashMap<&str, ProductHistory> = HashMap::new();
+        for row in products {
+            lines.entry(row.try_get("code")?).or_default().versions.push(row.try_get("product")?);
+        }
+        for row in launches {
+            lines.entry(row.try_get("code")?).or_default().launches.extend(Launch::from_row(row)?);
+        }
+        for row in accounts {
+            extract.add_account(row, &lines)?;
+        }
+        extract.add(later)?;
+        Ok(extract)
+    }
+
+    /// Adds entries.
+    pub fn add(&mut self, rows: &[Row]) -> Result<(), Failure> {
+        self.input.entries.reserve(rows.len());
+        for row in rows {
+            let entry = self.entry(row)?;
+            if row.try_get::<_, &str>("kind")? == "write_off" {
+                self.mark_written_off(&entry);
+            }
+            self.input.entries.push(entry);
+        }
+        Ok(())
+    }
+
+    fn add_account(&mut self, row: &Row, lines: &HashMap<&str, ProductHistory>) -> Result<(), Failure> {
+        let (account, code): (String, &str) = (row.try_get("account")?, row.try_get("product")?);
+        let class = Class::of(code)
+            .ok_or_else(|| Failure::internal(format!("{account} is of an unknown class: {code}")))?;
+        let own = StoredAgreement {
+            lent_minor: row.try_get("principal_minor")?,
+            agreement: row.try_get("agreement")?,
+            early: row.try_get("early")?,
+            contract: row.try_get("contract")?,
+        };
+        let opened_under = row.try_get("product_version")?;
+        let none = ProductHistory::default();
+        let line = lines.get(code).unwrap_or(&none);
+        let terms = in_force(&line.versions, opened_under);
+        let product = terms.and_then(|kind| own.product(class, kind)).unwrap_or_else(|| {
+            *self.skipped.entry(code.to_owned()).or_default() += 1;
+            Product::UnknownTerms(class.accruals.iter().map(|code| (*code).to_owned()).collect())
+        });
+        // Only current accounts have fees and limits.
+        if line.versions.first().is_some_and(|version| version["kind"]["type"] == "current") {
+            let opened = AccountOpening {
+                account: &account,
+                member: row.try_get("member")?,
+                cohort: row.try_get("cohort")?,
+                on: row.try_get("opened_on")?,
+                version: opened_under,
+            };
+            let conditions = conditions::conditions(&opened, &line.versions, &line.launches);
+            let unread = || Failure::internal(format!("the fees or limits of {code} are malformed"));
+            self.input.conditions.extend(conditions.ok_or_else(unread)?);
+        }
+        self.indexes.insert(account.clone(), self.input.accounts.len());
+        let balance_minor = row.try_get("balance_minor")?;
+        self.input.balances.push(ReportedBalance { account: account.clone(), balance_minor });
+        self.input.accounts.push(Account {
+            account,
+            entity: BookingEntity { member: row.try_get("member")?, branch: row.try_get("branch")? },
+            currency: currency(row)?,
+            opened: row.try_get("opened_on")?,
+            closed: row.try_get("closed_on")?,
+            limit_minor: row.try_get("limit_minor")?,
+            principal: class.principal.to_owned(),
+            product,
+        });
+        Ok(())
+    }
+
+    /// Sets a loan's write-off date from its write-off entry.
+    fn mark_written_off(&mut self, entry: &Entry) {
+        let number = entry.account.as_ref().and_then(|account| self.indexes.get(account));
+        let account = number.and_then(|number| self.input.accounts.get_mut(*number));
+        if let Some(Account { product: Product::Loan(loan), .. }) = account {
+            loan.written_off = Some(entry.booked_on);
+        }
+    }
+
+    fn entry(&self, row: &Row) -> Result<Entry, Failure> {
+        let (ordered_for, account): (String, String) = (row.try_get("ordered_for")?, row.try_get("account")?);
+        let (posting, gives_back): (String, Option<String>) =
+            (row.try_get("posting")?, row.try_get("gives_back")?);
+        let kind = match kind(row.try_get("kind")?) {
+            // A transaction fee has its instruction's ID as UUID version 8. Other fees are prepayment fees.
+            Kind::Fee if gives_back.is_none() && posting.as_bytes().get(14) != Some(&b'8') => Kind::Other,
+            kind => kind,
+        };
+        let is_customers = account.starts_with(|first: char| first.is_ascii_digit());
+        let (place, code) = match row.try_get::<_, Option<&str>>("gl")? {
+            Some(key) => parse_gl_key(key)?,
+            None => self.default_gl(&account, &ordered_for)?,
+        };
+        // Interest accruals and receivables are internal accounts, but are attributed to a customer account.
+        let is_attributed =
+            matches!(kind, Kind::Interest | Kind::Tax | Kind::Repayment) || code == RECEIVABLES;
+        let is_attributed = is_attributed && account == "bank";
+        Ok(Entry {
+            number: number(row, "entry")?,
+            posting,
+            kind,
+            account: if is_customers { Some(account) } else { is_attributed.then_some(ordered_for) },
+            entity: place,
+            code,
+            currency: currency(row)?,
+            credit_minor: row.try_get("amount_minor")?,
+            booked_on: row.try_get("booking_day")?,
+            value_on: row.try_get("value_day")?,
+            payment: row.try_get("payment")?,
+            refund_of: gives_back,
+        })
+    }
+
+    /// Branch and code of an entry without an explicit GL key: its account's or, for cash, the ordering
+    /// account's branch.
+    fn default_gl(&self, account: &str, ordered_for: &str) -> Result<(BookingEntity, String), Failure> {
+        let home = |account: &str| {
+            let stored = self.input.accounts.get(*self.indexes.get(account)?)?;
+            Some((stored.entity.clone(), stored.principal.clone()))
+        };
+        let between = SETTLEMENT_ACCOUNTS.iter().find(|(name, _)| *name == account);
+        let found = match between {
+            Some((_, code)) => Some((
+                BookingEntity { member: CENTRE.to_owned(), branch: CENTRE.to_owned() },
+                (*code).to_owned(),
+            )),
+            None if account == "cash" => home(ordered_for).map(|(place, _)| (place, CASH.to_owned())),
+            None => home(account),
+        };
+        found.ok_or_else(|| Failure::internal(format!("an entry of {account} has no general ledger key")))
+    }
+}
+
+/// All versions and launches of a product.
+#[derive(Default)]
+struct ProductHistory {
+    versions: Vec<Value>,
+    launches: Vec<Launch>,
+}
+
+/// Reads everything except the entries of closed days.
+struct Snapshot;
+
+impl TransactionBody for Snapshot {
+    type Output = [Vec<Row>; AUDIT_SNAPSHOT_QUERIES.len()];
+    async fn run(&self, tx: &Transaction) -> Result<Self::Output, Failure> {
+        tx.batch(&AUDIT_SNAPSHOT_QUERIES.map(|sql| BoundStatement::new(sql, &[]))).await
+    }
+}
+
+/// Reads the next page of entries of closed days.
+struct Page {
+    through: Date,
+    after: i64,
+}
+
+impl TransactionBody for Page {
+    type Output = Vec<Row>;
+    async fn run(&self, tx: &Transaction) -> Result<Vec<Row>, Failure> {
+        tx.query(AUDIT_ENTRIES_QUERY, &[&self.through, &self.after, &PAGE]).await
+    }
+}

@@ -1,0 +1,227 @@
+//! SQL queries and row decoders of the audit extract.
+
+use std::collections::BTreeSet;
+
+use dujiang_bank_auditor::Currency;
+use dujiang_bank_auditor::input::{
+    BookingEntity, Closing, DormancyPeriod, Exchange, ExchangeRate, Holidays, Kind, PostedRate, ReportedLine,
+    Risk,
+};
+use dujiang_sdk::Failure;
+use jiff::civil::Date;
+use serde::Deserialize as _;
+use serde_json::Value;
+use tokio_postgres::Row;
+
+macro_rules! entries {
+    ($which:literal) => {
+        concat!(
+            "SELECT entry, posting::text AS posting, kind, postings.account AS ordered_for, entries.account,
+                entries.amount_minor, entries.currency, entries.booking_day, entries.value_day, gl,
+                CASE kind WHEN 'payment_out' THEN posting::text WHEN 'payment_settled' THEN peer_posting::text
+                    WHEN 'payment_return' THEN reverses::text WHEN 'payment_in' THEN transaction_id END AS payment,
+                CASE WHEN kind IN ('transit_return', 'payment_return', 'fee') THEN reverses::text END AS gives_back
+            FROM entries JOIN postings USING (posting) LEFT JOIN payments_in USING (posting) ",
+            $which
+        )
+    };
+}
+
+/// Accounts with their agreements. An instalment due off the regular monthly cycle is a prepayment on that
+/// day.
+const ACCOUNTS: &str = "
+    WITH repaid AS (
+        SELECT account,
+            jsonb_agg(jsonb_build_object('on', due, 'minor', schedule.principal_minor) ORDER BY instalment) AS early
+        FROM repayment_schedule AS schedule JOIN loan_agreements USING (account) CROSS JOIN LATERAL (
+            SELECT ((extract(year FROM due) - extract(year FROM drawn_on)) * 12
+                + extract(month FROM due) - extract(month FROM drawn_on))::integer
+        ) AS gone (by)
+        WHERE NOT agreement ? 'credit' AND (due = from_day OR due <> drawn_on + make_interval(months => gone.by)
+            OR gone.by % (agreement->'terms'->>'every_months')::integer <> 0)
+        GROUP BY account
+    ), contracts AS (
+        SELECT account, jsonb_agg(jsonb_build_object('since', since, 'contract', contract) ORDER BY since) AS contract
+        FROM time_deposits GROUP BY account
+    )
+    SELECT account, currency, member, branch, cohort, opened_on, limit_minor, balance_minor, product, product_version,
+        CASE state WHEN 'closed' THEN until END AS closed_on, principal_minor, agreement, early, contract
+    FROM accounts LEFT JOIN deposit_state USING (account) LEFT JOIN loan_agreements USING (account)
+        LEFT JOIN repaid USING (account) LEFT JOIN contracts USING (account)";
+
+/// Accounts with receivables whose collection may have been restricted. Past states come from the journal.
+const RESTRICTED_DEBTORS: &str = "
+    WITH debtors AS (SELECT DISTINCT account FROM receivables)
+    SELECT account FROM debtors JOIN accounts USING (account) WHERE held_minor > 0 OR blocks > 0 OR state <> 'active'
+    UNION SELECT account FROM debtors JOIN holds USING (account)
+    UNION SELECT account FROM debtors JOIN account_blocks USING (account)
+    UNION SELECT account FROM debtors JOIN journal ON object = account AND action IN ('account_step', 'close')
+    UNION SELECT account FROM debtors JOIN accounts USING (account)
+        JOIN journal ON object = customer AND action = 'customer_step'";
+
+/// Dormant periods of accounts with a monthly fee. The journal records the state before each transition; a
+/// transition belongs to the business day that closed next, or else to the open day.
+const DORMANT: &str = "
+    WITH closed AS (
+        SELECT array_agg(day ORDER BY day) AS days, array_agg(closed_at ORDER BY day) AS ends FROM closed_days
+    ), steps AS (
+        SELECT object AS account, number, before::jsonb->>'state' AS was,
+            coalesce(days[width_bucket(at, ends) + 1], business_day.day) AS day
+        FROM journal CROSS JOIN closed CROSS JOIN business_day WHERE kind = 'account' AND action = 'account_step'
+        UNION ALL SELECT account, NULL, state, NULL FROM accounts WHERE state = 'dormant'
+    ), times AS (
+        SELECT account, was, lag(day) OVER (PARTITION BY account ORDER BY number) AS since, day AS until FROM steps
+    )
+    SELECT account, coalesce(since, opened_on) AS since, until FROM times JOIN accounts USING (account)
+    WHERE was = 'dormant'
+        AND product IN (SELECT code FROM product_versions WHERE product->'fees' @> '[{\"event\": \"month\"}]')";
+
+/// Queries to run in one snapshot, in this order.
+pub const AUDIT_SNAPSHOT_QUERIES: [&str; 13] = [
+    // Before the first closing, choose a day that precedes all entries.
+    "SELECT coalesce((SELECT max(day) FROM closed_days), day - 2) AS day FROM business_day",
+    ACCOUNTS,
+    "SELECT code, product FROM product_versions ORDER BY code, version",
+    // A rate received late takes effect after its receipt.
+    "SELECT name, greatest(first_day, received_on + (received_on > min(received_on) OVER (PARTITION BY name))::integer) AS since, rate
+    FROM announced_rates ORDER BY name, first_day",
+    "SELECT day, last_entry FROM closed_days ORDER BY day",
+    "SELECT gl, currency, sum(debits_minor)::bigint AS debits, sum(credits_minor)::bigint AS credits
+    FROM turnovers GROUP BY gl, currency",
+    entries!("WHERE entries.booking_day > coalesce((SELECT max(day) FROM closed_days), '-infinity')"),
+    "SELECT name, greatest(first_day, received_on + 1) AS since, document FROM announced_tables ORDER BY name, first_day",
+    "SELECT currency, since, buying, selling FROM exchange_rates ORDER BY currency, since",
+    "SELECT posting::text AS posting, created_at, bought_at, sold_at FROM exchanges JOIN postings USING (posting)",
+    RESTRICTED_DEBTORS,
+    DORMANT,
+    "SELECT code, version, first_day, audience FROM product_launches ORDER BY code, launch",
+];
+/// Immutable entries of closed days. Parameters: last day, entry cursor, limit.
+pub const AUDIT_ENTRIES_QUERY: &str =
+    entries!("WHERE entries.booking_day <= $1::date AND entry > $2 ORDER BY entry LIMIT $3");
+
+pub(super) fn currency(row: &Row) -> Result<Currency, Failure> {
+    let code: &str = row.try_get("currency")?;
+    code.parse().map_err(|_| Failure::internal(format!("unknown currency {code}")))
+}
+
+pub(super) fn number(row: &Row, column: &str) -> Result<u64, Failure> {
+    let number: i64 = row.try_get(column)?;
+    u64::try_from(number).map_err(|_| Failure::internal(format!("{column} is negative")))
+}
+
+pub(super) fn rate(row: &Row) -> Result<PostedRate, Failure> {
+    Ok(PostedRate { name: row.try_get("name")?, from: row.try_get("since")?, rate: row.try_get("rate")? })
+}
+
+/// All versions of a reference table.
+pub(super) fn announced<T>(
+    rows: &[Row],
+    name: &str,
+    read: fn(Date, &Value) -> Option<T>,
+) -> Result<Vec<T>, Failure> {
+    let mut tables = Vec::new();
+    for row in rows {
+        if row.try_get::<_, &str>("name")? == name {
+            let table = read(row.try_get("since")?, &row.try_get("document")?);
+            tables.push(table.ok_or_else(|| Failure::internal(format!("{name} cannot be read")))?);
+        }
+    }
+    Ok(tables)
+}
+
+pub(super) fn risk(from: Date, table: &Value) -> Option<Risk> {
+    let days = |value: &Value| u32::try_from(value.as_u64()?).ok();
+    let after = |class: &str| days(&table["classes"][format!("{class}_after")]);
+    let share = |class: &str| Some(table["provisions"][class].as_str()?.to_owned());
+    Some(Risk {
+        from,
+        suspended_after_days: days(&table["suspended_after_days"])?,
+        class_after_days: [
+            after("special_mention")?,
+            after("substandard")?,
+            after("doubtful")?,
+            after("loss")?,
+        ],
+        provision_rates: [
+            share("normal")?,
+            share("special_mention")?,
+            share("substandard")?,
+            share("doubtful")?,
+            share("loss")?,
+        ],
+    })
+}
+
+pub(super) fn holidays(from: Date, table: &Value) -> Option<Holidays> {
+    let days = |which: &str| match &table[which] {
+        Value::Null => Some(BTreeSet::new()),
+        days => BTreeSet::deserialize(days).ok(),
+    };
+    Some(Holidays { from, closed: days("closed")?, worked: days("open")? })
+}
+
+pub(super) fn exchange_rate(row: &Row) -> Result<ExchangeRate, Failure> {
+    let (buying, selling) = (row.try_get("buying")?, row.try_get("selling")?);
+    Ok(ExchangeRate { currency: currency(row)?, since: row.try_get("since")?, buying, selling })
+}
+
+pub(super) fn exchange(row: &Row) -> Result<Exchange, Failure> {
+    Ok(Exchange {
+        posting: row.try_get("posting")?,
+        at: row.try_get("created_at")?,
+        bought_at: row.try_get("bought_at")?,
+        sold_at: row.try_get("sold_at")?,
+    })
+}
+
+pub(super) fn closing(row: &Row) -> Result<Closing, Failure> {
+    Ok(Closing { day: row.try_get("day")?, last_entry: number(row, "last_entry")? })
+}
+
+pub(super) fn dormant(row: &Row) -> Result<DormancyPeriod, Failure> {
+    Ok(DormancyPeriod {
+        account: row.try_get("account")?,
+        from: row.try_get("since")?,
+        until: row.try_get("until")?,
+    })
+}
+
+/// Decodes a line of the cumulative turnover of closed days.
+pub(super) fn line(row: &Row) -> Result<ReportedLine, Failure> {
+    let (place, code) = parse_gl_key(row.try_get("gl")?)?;
+    let minor = |column| row.try_get::<_, i64>(column).map(i128::from);
+    Ok(ReportedLine {
+        entity: place,
+        currency: currency(row)?,
+        code,
+        debits_minor: minor("debits")?,
+        credits_minor: minor("credits")?,
+    })
+}
+
+/// Splits a general ledger key into branch and code.
+pub(super) fn parse_gl_key(key: &str) -> Result<(BookingEntity, String), Failure> {
+    let parts: Vec<&str> = key.split('/').collect();
+    let [member, branch, code] = parts[..] else {
+        return Err(Failure::internal(format!("malformed general ledger key {key:?}")));
+    };
+    Ok((BookingEntity { member: member.to_owned(), branch: branch.to_owned() }, code.to_owned()))
+}
+
+pub(super) fn kind(name: &str) -> Kind {
+    match name {
+        "interest" => Kind::Interest,
+        "interest_tax" => Kind::Tax,
+        "repayment" => Kind::Repayment,
+        "deposit" => Kind::Deposit,
+        "withdrawal" => Kind::Withdrawal,
+        "transfer" | "transfer_out" => Kind::Transfer,
+        "payment_out" => Kind::Payment,
+        "fee" => Kind::Fee,
+        "exchange" => Kind::Exchange,
+        "year_end" => Kind::YearEnd,
+        "deposit_accrual" | "loan_accrual" | "penalty_accrual" | "provision" => Kind::Accrual,
+        _ => Kind::Other,
+    }
+}

@@ -1,0 +1,45 @@
+//! The interface to an interbank clearing system.
+
+use std::sync::Arc;
+
+use dujiang_api::UnitId;
+use futures_util::future::BoxFuture;
+
+/// Exchanges ISO 20022 messages with a clearing system.
+///
+/// Each unit has its own queue; the implementation routes inbound messages by the slot of the creditor's
+/// account number.
+pub trait ClearingSystem: Send + Sync + 'static {
+    /// Sends a `pacs.008` or `pacs.002`. After an error the message may still have arrived. A payment is
+    /// resent with the same `TxId` until its status is reported, and the receiver must deduplicate it.
+    fn send<'a>(&'a self, unit: &'a UnitId, message: Vec<u8>) -> BoxFuture<'a, Result<(), Unreachable>>;
+
+    /// Returns the unit's next `pacs.002` or `pacs.008`, redelivering it until it is acknowledged.
+    fn receive<'a>(&'a self, unit: &'a UnitId) -> BoxFuture<'a, Result<Option<InboundMessage>, Unreachable>>;
+
+    /// Confirms that a message was processed durably.
+    fn acknowledge<'a>(&'a self, unit: &'a UnitId, number: u64) -> BoxFuture<'a, Result<(), Unreachable>>;
+}
+
+/// A message received from the clearing system.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct InboundMessage {
+    /// Delivery number, used to acknowledge the message.
+    pub number: u64,
+    /// The XML document.
+    pub message: Vec<u8>,
+}
+
+/// The clearing system is unreachable.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("the clearing system cannot be reached: {0}")]
+pub struct Unreachable(pub String);
+
+/// The bank's connection to a clearing system. Cheap to clone.
+#[derive(Clone)]
+pub struct ClearingConfig {
+    /// This bank's clearing code.
+    pub code: String,
+    /// The clearing system adapter.
+    pub system: Arc<dyn ClearingSystem>,
+}

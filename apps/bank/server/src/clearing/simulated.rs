@@ -1,0 +1,162 @@
+//! A simulated counterparty bank for tests and drills.
+//!
+//! The creditor account number selects the behaviour, so results are predictable without persistent state.
+//!
+//! | account number | result |
+//! |---|---|
+//! | `back-ACCOUNT` | settled, then refunded to ACCOUNT in a duplicated message |
+//! | ends with 5 | rejected: account closed (`AC04`) |
+//! | ends with 6 | settled, reported after one second |
+//! | ends with 7 | settled, reported twice |
+//! | ends with 8 | first delivery lost, settled on retry |
+//! | ends with 9 | never reported |
+//! | any other | settled |
+
+use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+
+use dujiang_api::UnitId;
+use dujiang_bank_domain::messages::common::Account;
+use dujiang_bank_domain::messages::pacs008::{self, Transfer, Transfers};
+use dujiang_bank_domain::messages::status::{Outcome, Reason, Report, Status};
+use dujiang_bank_domain::messages::{DateWindow, MessageErrors};
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
+use tokio::time::Instant;
+
+use super::adapter::{ClearingSystem, InboundMessage, Unreachable};
+use super::iso20022::message_header;
+use crate::common::clock::now_in_china;
+
+/// Delay of a late status report.
+const LATE: Duration = Duration::from_secs(1);
+/// Queue capacity per unit; when it is full, sending fails.
+const QUEUE_MAX: usize = 10_000;
+/// Prefix of a creditor account that sends the money back.
+const REFUND_PREFIX: &str = "back-";
+
+/// An in-memory clearing system with one counterparty bank.
+#[derive(Debug, Default)]
+pub struct SimulatedClearing(Mutex<State>);
+
+#[derive(Debug, Default)]
+struct State {
+    last_number: u64,
+    queues: HashMap<UnitId, VecDeque<(Instant, InboundMessage)>>,
+    /// Payments that were lost once.
+    lost: HashSet<String>,
+}
+
+impl SimulatedClearing {
+    fn state(&self) -> MutexGuard<'_, State> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    fn accept(&self, unit: &UnitId, message: &[u8]) -> Result<(), Unreachable> {
+        let failed = |faults: MessageErrors| Unreachable(format!("cannot write the status report: {faults}"));
+        // Status reports need no response.
+        let Ok(payments) = pacs008::read(message, DateWindow::on(now_in_china().date())) else {
+            return Ok(());
+        };
+        let mut state = self.state();
+        if state.queues.get(unit).is_some_and(|queue| queue.len() >= QUEUE_MAX) {
+            return Err(Unreachable("the inbound queue is full".into()));
+        }
+        for transfer in &payments.transfers {
+            state.respond(unit, &payments, transfer).map_err(failed)?;
+        }
+        Ok(())
+    }
+}
+
+impl State {
+    fn respond(
+        &mut self,
+        unit: &UnitId,
+        payments: &Transfers,
+        transfer: &Transfer,
+    ) -> Result<(), MessageErrors> {
+        let to = transfer.creditor_account.id.number();
+        let one = Transfers { transfers: vec![transfer.clone()], ..payments.clone() };
+        let report =
+            |outcome: Outcome| Report::to_bank(message_header(), &one, |_| outcome.clone()).write_pacs002();
+        let settled = report(Outcome::plain(Status::Settled))?;
+        if let Some(account) = to.strip_prefix(REFUND_PREFIX) {
+            let back = pacs008::write(&refund(&one, transfer, account))?;
+            // Queue the refund first: a settled payment is not resent, and a restart loses the queue.
+            self.enqueue(unit, Duration::ZERO, back.clone());
+            self.enqueue(unit, Duration::ZERO, back);
+            self.enqueue(unit, Duration::ZERO, settled);
+            return Ok(());
+        }
+        match to.as_bytes().last() {
+            Some(b'5') => {
+                let reasons = vec![Reason::new("AC04", "the account is closed")];
+                let rejected = report(Outcome { reasons, ..Outcome::plain(Status::Rejected) })?;
+                self.enqueue(unit, Duration::ZERO, rejected);
+            }
+            Some(b'6') => self.enqueue(unit, LATE, settled),
+            Some(b'7') => {
+                self.enqueue(unit, Duration::ZERO, settled.clone());
+                self.enqueue(unit, Duration::ZERO, settled);
+            }
+            Some(b'8') if self.lost.insert(transfer.transaction_id.clone().unwrap_or_default()) => {}
+            Some(b'9') => {}
+            _ => self.enqueue(unit, Duration::ZERO, settled),
+        }
+        Ok(())
+    }
+
+    fn enqueue(&mut self, unit: &UnitId, after: Duration, message: Vec<u8>) {
+        self.last_number += 1;
+        let inbound = InboundMessage { number: self.last_number, message };
+        self.queues.entry(unit.clone()).or_default().push_back((Instant::now() + after, inbound));
+    }
+}
+
+/// The refund of a payment. Its ID derives from the original's, so a resent payment is refunded once.
+fn refund(message: &Transfers, transfer: &Transfer, account: &str) -> Transfers {
+    let back = Transfer {
+        transaction_id: transfer.transaction_id.as_ref().map(|id| format!("B{id}")),
+        debtor: transfer.creditor.clone(),
+        debtor_account: transfer.creditor_account.clone(),
+        debtor_agent: transfer.creditor_agent.clone(),
+        creditor: transfer.debtor.clone(),
+        creditor_account: Account::proprietary(account),
+        creditor_agent: transfer.debtor_agent.clone(),
+        ..transfer.clone()
+    };
+    Transfers {
+        message_id: message_header().message_id,
+        instructing_agent: None,
+        transfers: vec![back],
+        ..message.clone()
+    }
+}
+
+impl ClearingSystem for SimulatedClearing {
+    fn send<'a>(&'a self, unit: &'a UnitId, message: Vec<u8>) -> BoxFuture<'a, Result<(), Unreachable>> {
+        async move { self.accept(unit, &message) }.boxed()
+    }
+
+    fn receive<'a>(&'a self, unit: &'a UnitId) -> BoxFuture<'a, Result<Option<InboundMessage>, Unreachable>> {
+        async move {
+            let state = self.state();
+            let due = |(due, _): &&(Instant, InboundMessage)| *due <= Instant::now();
+            let inbound = state.queues.get(unit).and_then(|queue| queue.iter().find(due));
+            Ok(inbound.map(|(_, inbound)| inbound.clone()))
+        }
+        .boxed()
+    }
+
+    fn acknowledge<'a>(&'a self, unit: &'a UnitId, number: u64) -> BoxFuture<'a, Result<(), Unreachable>> {
+        async move {
+            if let Some(queue) = self.state().queues.get_mut(unit) {
+                queue.retain(|(_, inbound)| inbound.number != number);
+            }
+            Ok(())
+        }
+        .boxed()
+    }
+}

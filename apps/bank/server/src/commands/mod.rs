@@ -1,0 +1,6 @@
+//! Maintenance subcommands of the executable.
+
+pub(crate) mod audit;
+pub(crate) mod journal;
+mod local_units;
+pub(crate) mod seed;

@@ -1,0 +1,46 @@
+//! Broadcasts reference data from the owning unit to all others through the outbox.
+
+use dujiang_bank_domain::AccountNumber;
+use dujiang_sdk::{Failure, Message, MessageOutcome, Transaction, UnitContext};
+use serde::Serialize;
+use uuid::Uuid;
+
+use super::errors::internal_error;
+
+/// The other units, each addressed by a placeholder account number in its first slot.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct PeerUnits(Vec<String>);
+
+impl PeerUnits {
+    pub(crate) fn of(context: &UnitContext) -> Self {
+        let mut slots = context.units().slots();
+        slots.remove(context.unit().name());
+        let numbers = slots.into_values().filter_map(|slot| AccountNumber::new(slot, 0));
+        Self(numbers.map(|number| number.to_string()).collect())
+    }
+
+    pub(crate) fn count(&self) -> usize {
+        self.0.len()
+    }
+
+    /// Queues a message to each unit, sent after commit.
+    pub(crate) async fn broadcast(
+        &self,
+        tx: &Transaction,
+        kind: &str,
+        message: &(impl Serialize + Sync),
+    ) -> Result<(), Failure> {
+        let payload = serde_json::to_value(message).map_err(|error| internal_error(&error))?;
+        for to in &self.0 {
+            tx.send(Uuid::now_v7(), to, kind, &payload).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Logs a rejected broadcast, which needs an operator.
+pub(crate) fn log_rejection(message: &Message, outcome: &MessageOutcome) {
+    if let MessageOutcome::Rejected { code, detail } = outcome {
+        tracing::error!(message = %message.id, to = message.to, kind = message.kind, %code, detail, "a unit rejected a reference data broadcast");
+    }
+}

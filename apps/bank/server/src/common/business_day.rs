@@ -1,0 +1,64 @@
+//! Reads and writes the `business_day` row: the open day and the end-of-day progress of the previous one.
+
+use dujiang_bank_domain::end_of_day::{Step, UnitDay};
+use dujiang_sdk::{Failure, Transaction};
+use jiff::civil::Date;
+use serde_json::{Value, json};
+use tokio_postgres::Row;
+
+use super::errors::internal_error;
+
+const READ: &str = "SELECT day, closing FROM business_day";
+const LOCK: &str = "SELECT day, closing FROM business_day FOR NO KEY UPDATE";
+const WRITE: &str = "UPDATE business_day SET closing = $1";
+/// Waits for transactions that are still booking on the old day.
+const WRITE_OPEN: &str = "UPDATE business_day SET closing = $1, day = $2::date";
+/// Also holds the day open until the transaction ends.
+const OPEN_DAY: &str = "SELECT booking_day() AS day";
+
+/// Reads the row without locking it.
+pub(crate) async fn read(tx: &Transaction) -> Result<UnitDay, Failure> {
+    from_row(&tx.query_one(READ, &[]).await?)
+}
+
+/// Reads and locks the row; required before any update.
+pub(crate) async fn lock(tx: &Transaction) -> Result<UnitDay, Failure> {
+    from_row(&tx.query_one(LOCK, &[]).await?)
+}
+
+/// Stores end-of-day progress.
+pub(crate) async fn write(tx: &Transaction, day: &UnitDay) -> Result<(), Failure> {
+    tx.query(WRITE, &[&closing(day)?]).await.map(drop)
+}
+
+/// Stores the row after a cut-off.
+pub(crate) async fn write_open(tx: &Transaction, day: &UnitDay) -> Result<(), Failure> {
+    tx.query(WRITE_OPEN, &[&closing(day)?, &day.open()]).await.map(drop)
+}
+
+fn from_row(row: &Row) -> Result<UnitDay, Failure> {
+    let closing: Option<Value> = row.try_get("closing")?;
+    let record = json!({"open": row.try_get::<_, Date>("day")?, "closing": closing});
+    serde_json::from_value(record)
+        .map_err(|error| Failure::internal(format!("malformed business_day row: {error}")))
+}
+
+fn closing(day: &UnitDay) -> Result<Option<Value>, Failure> {
+    let record = serde_json::to_value(day).map_err(|error| internal_error(&error))?;
+    Ok(record.get("closing").filter(|closing| !closing.is_null()).cloned())
+}
+
+/// Returns the open business day and holds it open until the transaction ends.
+pub(crate) async fn open_day(tx: &Transaction) -> Result<Date, Failure> {
+    Ok(tx.query_one(OPEN_DAY, &[]).await?.try_get("day")?)
+}
+
+/// The name of a step in responses and metric labels.
+pub(crate) fn step_name(step: Step) -> &'static str {
+    match step {
+        Step::Loans => "loans",
+        Step::Deposits => "deposits",
+        Step::Receivables => "receivables",
+        Step::Dormancy => "dormancy",
+    }
+}

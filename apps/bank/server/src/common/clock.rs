@@ -1,0 +1,17 @@
+//! Civil time in China, which determines cut-offs and message dates.
+
+use jiff::Timestamp;
+use jiff::civil::DateTime;
+use jiff::tz::{Offset, TimeZone};
+
+/// China Standard Time has no daylight saving.
+const UTC_OFFSET_HOURS: i8 = 8;
+
+/// The current civil time in China.
+pub(crate) fn now_in_china() -> DateTime {
+    in_china(Timestamp::now())
+}
+
+pub(crate) fn in_china(at: Timestamp) -> DateTime {
+    at.to_zoned(TimeZone::fixed(Offset::constant(UTC_OFFSET_HOURS))).datetime()
+}

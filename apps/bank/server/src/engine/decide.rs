@@ -1,0 +1,271 @@
+//! The pure core of the posting engine: turns instructions into postings and rejections, given the locked
+//! accounts and used keys.
+
+use std::collections::HashMap;
+
+use dujiang_api::Problem;
+use dujiang_bank_domain::rules::product::fee::FeeEvent;
+use dujiang_bank_domain::{AccountNumber, Money};
+use dujiang_sdk::{Failure, IdempotencyRecord, IdempotencyRecords, Outbox, RequestKey};
+use uuid::Uuid;
+
+use super::instruction::{
+    CREDIT_MESSAGE, CreditMessage, InstructionKind, InstructionResult, PostingInstruction, Receipt,
+};
+use super::payee::PaymentQueue;
+use crate::common::errors::internal_error;
+use crate::ledger::internal_accounts::{CASH, CLEARING, IN_TRANSIT};
+use crate::ledger::locking::LockedAccounts;
+use crate::ledger::posting::{PostingKind, PostingState};
+use crate::ledger::writer::{Leg, NewPosting};
+
+/// The earlier use of an idempotency key.
+#[derive(Debug)]
+pub(crate) enum KeyUse<'a> {
+    /// The key created a posting.
+    Posted(PriorPosting),
+    /// The key has a recorded outcome: a rejection, or another type of request.
+    Recorded(IdempotencyRecord<'a>),
+}
+
+/// The posting that a key created earlier.
+#[derive(Debug, Clone)]
+pub(crate) struct PriorPosting {
+    pub(crate) posting: Uuid,
+    pub(crate) kind: PostingKind,
+    pub(crate) account: String,
+    pub(crate) to_account: Option<String>,
+    pub(crate) amount: Money,
+    pub(crate) text: String,
+}
+
+impl PriorPosting {
+    /// True if the instruction requests the same posting.
+    fn matches(&self, instruction: &PostingInstruction) -> bool {
+        let (account, to) = match &instruction.kind {
+            InstructionKind::Deposit { to } if self.kind == PostingKind::Deposit => (to, None),
+            InstructionKind::Withdrawal { from } if self.kind == PostingKind::Withdrawal => (from, None),
+            InstructionKind::Payment { from, to } if self.kind == PostingKind::PaymentOut => {
+                (from, Some(to.to_string()))
+            }
+            // The payee's unit may have changed since.
+            InstructionKind::Transfer { from, to, .. }
+                if matches!(self.kind, PostingKind::Transfer | PostingKind::TransferOut) =>
+            {
+                (from, Some(to.to_string()))
+            }
+            _ => return false,
+        };
+        self.account == account.to_string()
+            && self.to_account == to
+            && self.amount == instruction.amount
+            && self.text == instruction.text
+    }
+
+    /// The original response, regardless of the posting's current state.
+    fn receipt(&self) -> Receipt {
+        Receipt { posting: self.posting, kind: self.kind, state: self.kind.initial_state() }
+    }
+}
+
+/// The results and pending writes of a batch.
+#[derive(Debug, Default)]
+pub(crate) struct Decisions {
+    /// One result per instruction, in input order.
+    pub(crate) responses: Vec<Result<InstructionResult, Failure>>,
+    /// Postings to write.
+    pub(crate) postings: Vec<NewPosting>,
+    /// Messages to other units.
+    pub(crate) outbox: Outbox,
+    /// Payments to other banks.
+    pub(crate) payments: PaymentQueue,
+    /// New rejections to record.
+    pub(crate) rejections: IdempotencyRecords,
+}
+
+/// Decides instructions sequentially, each against the balances left by its predecessors. A rejection has no
+/// effect.
+///
+/// `accounts` holds all existing accounts involved; `busy` identifies those that could not be locked.
+/// `denied` holds the access policy's denials by index; they are not recorded under the instruction's key.
+pub(crate) fn decide(
+    accounts: &mut LockedAccounts,
+    key_use: &HashMap<&str, KeyUse<'_>>,
+    busy: impl Fn(AccountNumber) -> bool,
+    denied: &HashMap<usize, Problem>,
+    instructions: &[&PostingInstruction],
+    mut fresh_id: impl FnMut() -> Uuid,
+) -> Result<Decisions, Failure> {
+    let mut decisions = Decisions::default();
+    let mut first: HashMap<&str, usize> = HashMap::with_capacity(instructions.len());
+    let have_conditions = accounts.have_conditions();
+    for (index, instruction) in instructions.iter().enumerate() {
+        let response = if instruction.accounts().any(&busy) {
+            Err(Failure::contended())
+        } else if let Some(denial) = denied.get(&index) {
+            Err(Failure::Rejected(denial.clone()))
+        } else if let Some(&earlier) = first.get(instruction.key.as_str()) {
+            replay_in_batch(&instructions[earlier].key, &instruction.key, &decisions.responses[earlier])
+        } else if let Some(key_use) = key_use.get(instruction.key.as_str()) {
+            replay(key_use, instruction)
+        } else {
+            let id = instruction.posting.unwrap_or_else(&mut fresh_id);
+            let posted = if have_conditions {
+                post_with_fee(accounts, instruction, id)
+            } else {
+                build_posting(accounts, instruction, id).map(|draft| (draft, None))
+            };
+            let outcome = decisions.record(instruction, posted)?;
+            Ok(InstructionResult { outcome, replayed: false })
+        };
+        // An undecided instruction does not consume its key.
+        if response.is_ok() {
+            first.entry(instruction.key.as_str()).or_insert(index);
+        }
+        decisions.responses.push(response);
+    }
+    Ok(decisions)
+}
+
+/// The result for a key that already occurred in this batch.
+fn replay_in_batch(
+    first: &RequestKey,
+    second: &RequestKey,
+    response: &Result<InstructionResult, Failure>,
+) -> Result<InstructionResult, Failure> {
+    match response {
+        Ok(response) if first == second => {
+            Ok(InstructionResult { outcome: response.outcome.clone(), replayed: true })
+        }
+        _ => Err(Failure::Rejected(RequestKey::reused())),
+    }
+}
+
+/// The result for a key used by an earlier request.
+fn replay(key_use: &KeyUse<'_>, instruction: &PostingInstruction) -> Result<InstructionResult, Failure> {
+    let outcome = match key_use {
+        KeyUse::Posted(prior) if prior.matches(instruction) => Ok(prior.receipt()),
+        KeyUse::Recorded(recorded) if recorded.matches(&instruction.key) => {
+            let problem: Problem = serde_json::from_str(recorded.body)
+                .map_err(|error| Failure::internal(format!("malformed recorded rejection: {error}")))?;
+            Err(problem)
+        }
+        _ => return Err(Failure::Rejected(RequestKey::reused())),
+    };
+    Ok(InstructionResult { outcome, replayed: true })
+}
+
+impl Decisions {
+    fn record(
+        &mut self,
+        instruction: &PostingInstruction,
+        posted: Result<(NewPosting, Option<NewPosting>), Problem>,
+    ) -> Result<Result<Receipt, Problem>, Failure> {
+        let (mut draft, fee) = match posted {
+            Ok(posted) => posted,
+            Err(problem) => {
+                self.rejections.reject(&instruction.key, &problem)?;
+                return Ok(Err(problem));
+            }
+        };
+        draft.key = Some(instruction.key.as_str().to_owned());
+        if draft.kind == PostingKind::TransferOut {
+            let to = draft.to_account.clone().unwrap_or_default();
+            let credit = CreditMessage {
+                from: draft.account.clone(),
+                amount: instruction.amount,
+                text: instruction.text.clone(),
+            };
+            let payload = serde_json::to_value(credit).map_err(|error| internal_error(&error))?;
+            self.outbox.add(draft.posting, to, CREDIT_MESSAGE, payload, instruction.trace)?;
+        }
+        if let InstructionKind::Payment { to, .. } = &instruction.kind {
+            self.payments.add(draft.posting, to);
+        }
+        let receipt = Receipt::of(&draft);
+        self.postings.push(draft);
+        self.postings.extend(fee);
+        Ok(Ok(receipt))
+    }
+}
+
+/// Builds the instruction's posting and its fee posting. An unaffordable fee rejects the instruction.
+fn post_with_fee(
+    accounts: &mut LockedAccounts,
+    instruction: &PostingInstruction,
+    id: Uuid,
+) -> Result<(NewPosting, Option<NewPosting>), Problem> {
+    let before = accounts.snapshot(instruction.accounts());
+    let (payer, event) = match instruction.kind {
+        InstructionKind::Deposit { to } => (to, FeeEvent::Deposit),
+        InstructionKind::Withdrawal { from } => (from, FeeEvent::Withdrawal),
+        InstructionKind::Transfer { from, .. } => (from, FeeEvent::Transfer),
+        InstructionKind::Payment { from, .. } => (from, FeeEvent::TransferOut),
+    };
+    let posted = build_posting(accounts, instruction, id).and_then(|draft| {
+        let fee = accounts.get(payer)?.charge(event, &draft)?;
+        Ok((draft, fee))
+    });
+    if posted.is_err() {
+        accounts.restore(before);
+    }
+    posted
+}
+
+/// Builds the instruction's posting and updates the in-memory balances.
+fn build_posting(
+    accounts: &mut LockedAccounts,
+    instruction: &PostingInstruction,
+    id: Uuid,
+) -> Result<NewPosting, Problem> {
+    let amount = instruction.amount;
+    let minus = Money::new(-amount.minor, amount.currency);
+    match &instruction.kind {
+        InstructionKind::Deposit { to } => {
+            let account = accounts.get(*to)?;
+            account.require_currency(amount.currency)?;
+            let legs = vec![Leg::internal(CASH, minus), account.credit(amount.minor)?];
+            let draft = NewPosting::new(id, PostingKind::Deposit, &to.to_string(), amount, &instruction.text);
+            Ok(NewPosting { legs, ..draft })
+        }
+        InstructionKind::Withdrawal { from } => {
+            let legs = debit_to_internal(accounts, *from, amount, CASH)?;
+            let draft =
+                NewPosting::new(id, PostingKind::Withdrawal, &from.to_string(), amount, &instruction.text);
+            Ok(NewPosting { legs: legs.into(), ..draft })
+        }
+        InstructionKind::Transfer { from, to, same_unit } => {
+            let (kind, state, legs) = if *same_unit {
+                let legs = accounts.transfer(*from, *to, amount)?;
+                (PostingKind::Transfer, PostingState::Completed, legs)
+            } else {
+                let legs = debit_to_internal(accounts, *from, amount, IN_TRANSIT)?;
+                (PostingKind::TransferOut, PostingState::InTransit, legs)
+            };
+            let draft = NewPosting::new(id, kind, &from.to_string(), amount, &instruction.text);
+            Ok(NewPosting { state, to_account: Some(to.to_string()), legs: legs.into(), ..draft })
+        }
+        InstructionKind::Payment { from, to } => {
+            let legs = debit_to_internal(accounts, *from, amount, CLEARING)?;
+            let draft =
+                NewPosting::new(id, PostingKind::PaymentOut, &from.to_string(), amount, &instruction.text);
+            let state = PostingState::InTransit;
+            Ok(NewPosting { state, to_account: Some(to.to_string()), legs: legs.into(), ..draft })
+        }
+    }
+}
+
+/// Debits a customer account and credits an internal account.
+fn debit_to_internal(
+    accounts: &mut LockedAccounts,
+    from: AccountNumber,
+    amount: Money,
+    internal: &str,
+) -> Result<[Leg; 2], Problem> {
+    let account = accounts.get(from)?;
+    account.require_currency(amount.currency)?;
+    Ok([account.debit(amount.minor)?, Leg::internal(internal, amount)])
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,138 @@
+//! Posting instructions and their results.
+
+use dujiang_api::Problem;
+use dujiang_bank_domain::{AccountNumber, Money};
+use dujiang_sdk::{Failure, Reply, RequestKey, StoredResponse, Trace};
+use http::StatusCode;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use uuid::Uuid;
+
+use super::payee::Payee;
+use crate::ledger::posting::{PostingKind, PostingState};
+use crate::ledger::writer::NewPosting;
+
+/// Message kind of a cross-unit credit.
+pub(crate) const CREDIT_MESSAGE: &str = "credit";
+
+/// The movement of money that an instruction requests.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) enum InstructionKind {
+    /// Cash deposit.
+    Deposit { to: AccountNumber },
+    /// Cash withdrawal.
+    Withdrawal { from: AccountNumber },
+    /// Transfer between accounts of this bank.
+    Transfer {
+        from: AccountNumber,
+        to: AccountNumber,
+        /// Whether the payee's account is in this unit.
+        same_unit: bool,
+    },
+    /// Payment to another bank.
+    Payment { from: AccountNumber, to: Payee },
+}
+
+/// A client's request to move money.
+#[derive(Debug, Clone)]
+pub(crate) struct PostingInstruction {
+    /// Idempotency key, bound to the content and not the endpoint, so bulk and single requests deduplicate
+    /// each other.
+    pub(crate) key: RequestKey,
+    pub(crate) kind: InstructionKind,
+    /// Positive.
+    pub(crate) amount: Money,
+    pub(crate) text: String,
+    /// Trace context, if the request is sampled.
+    pub(crate) trace: Option<Trace>,
+    /// Preassigned posting ID; generated if `None`.
+    pub(crate) posting: Option<Uuid>,
+}
+
+impl PostingInstruction {
+    pub(crate) fn new(key: &str, kind: InstructionKind, amount: Money, text: &str) -> Self {
+        let (name, account, to) = match &kind {
+            InstructionKind::Deposit { to } => ("deposit", to.to_string(), String::new()),
+            InstructionKind::Withdrawal { from } => ("withdrawal", from.to_string(), String::new()),
+            InstructionKind::Transfer { from, to, .. } => ("transfer", from.to_string(), to.to_string()),
+            InstructionKind::Payment { from, to } => ("payment", from.to_string(), to.to_string()),
+        };
+        let minor = amount.minor.to_string();
+        let parts = [name, &account, &to, &minor, amount.currency.code(), text].map(str::as_bytes);
+        let (key, trace) = (RequestKey::new(key, &parts), Trace::current());
+        Self { key, kind, amount, text: text.to_owned(), trace, posting: None }
+    }
+
+    /// The account that the caller must be authorized for: the payer's, or the receiver's for a cash deposit.
+    pub(crate) fn subject(&self) -> AccountNumber {
+        match self.kind {
+            InstructionKind::Deposit { to } => to,
+            InstructionKind::Withdrawal { from }
+            | InstructionKind::Transfer { from, .. }
+            | InstructionKind::Payment { from, .. } => from,
+        }
+    }
+
+    /// The accounts in this unit that must be locked.
+    pub(crate) fn accounts(&self) -> impl Iterator<Item = AccountNumber> {
+        let (first, second) = match self.kind {
+            InstructionKind::Deposit { to } => (to, None),
+            InstructionKind::Transfer { from, to, same_unit } => (from, same_unit.then_some(to)),
+            InstructionKind::Withdrawal { from } | InstructionKind::Payment { from, .. } => (from, None),
+        };
+        std::iter::once(first).chain(second)
+    }
+}
+
+/// Confirmation of a posting.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Receipt {
+    /// Posting ID.
+    pub(crate) posting: Uuid,
+    /// Posting type.
+    pub(crate) kind: PostingKind,
+    /// Current state.
+    pub(crate) state: PostingState,
+}
+
+impl Receipt {
+    pub(crate) fn of(draft: &NewPosting) -> Self {
+        Self { posting: draft.posting, kind: draft.kind, state: draft.state }
+    }
+
+    /// 202 while in transit, otherwise 201.
+    pub(crate) fn status(&self) -> StatusCode {
+        if self.state == PostingState::InTransit { StatusCode::ACCEPTED } else { StatusCode::CREATED }
+    }
+}
+
+/// The final result of an instruction.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct InstructionResult {
+    /// The receipt, or a permanent rejection.
+    pub(crate) outcome: Result<Receipt, Problem>,
+    /// True if an earlier request produced the outcome.
+    pub(crate) replayed: bool,
+}
+
+impl InstructionResult {
+    /// Converts the result to an HTTP reply.
+    pub(crate) fn reply(&self) -> Result<Reply, Failure> {
+        let outcome = match &self.outcome {
+            Ok(receipt) => StoredResponse::json(receipt.status(), receipt)?,
+            Err(problem) => {
+                let status = StatusCode::from_u16(problem.status);
+                StoredResponse::json(status.unwrap_or(StatusCode::INTERNAL_SERVER_ERROR), problem)?
+            }
+        };
+        Ok(Reply { outcome, replayed: self.replayed })
+    }
+}
+
+/// Asks the payee's unit to credit a transfer.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct CreditMessage {
+    pub(crate) from: String,
+    pub(crate) amount: Money,
+    pub(crate) text: String,
+}

@@ -1,0 +1,65 @@
+//! Executes one instruction outside the batcher, as part of a larger transaction.
+
+use std::collections::HashMap;
+
+use dujiang_bank_domain::AccountNumber;
+use dujiang_sdk::{Failure, StoredResponse, Transaction, TransactionBody};
+use jiff::civil::Date;
+use uuid::Uuid;
+
+use super::decide::decide;
+use super::instruction::{PostingInstruction, Receipt};
+use super::value_date::validate_value_day;
+use crate::ledger::locking::LockedAccounts;
+use crate::ledger::usage::{UsageRows, read_conditions};
+use crate::ledger::writer::PostingWriter;
+
+/// An instruction whose idempotency key is known to be unused.
+pub(crate) struct UnbatchedInstruction<'a> {
+    pub(crate) instruction: &'a PostingInstruction,
+    /// Value date, if it differs from the booking day.
+    pub(crate) value_day: Option<Date>,
+}
+
+impl TransactionBody for UnbatchedInstruction<'_> {
+    type Output = StoredResponse;
+    async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
+        let numbers: Vec<AccountNumber> = self.instruction.accounts().collect();
+        let (mut accounts, mut writer) = LockedAccounts::lock(tx, &numbers, 2).await?;
+        if let Some(day) = self.value_day {
+            validate_value_day(tx, self.instruction, day, writer.day()).await?;
+        }
+        let receipt =
+            post_unbatched(tx, &mut accounts, &mut writer, self.instruction, self.value_day).await?;
+        StoredResponse::json(receipt.status(), &receipt)
+    }
+}
+
+/// Decides and posts an instruction on locked accounts, with the same limits and fees as a batch. Its key
+/// must be unused.
+pub(crate) async fn post_unbatched(
+    tx: &Transaction,
+    accounts: &mut LockedAccounts,
+    writer: &mut PostingWriter,
+    instruction: &PostingInstruction,
+    value_day: Option<Date>,
+) -> Result<Receipt, Failure> {
+    read_conditions(tx, accounts, writer, 1).await?;
+    let mut decisions =
+        decide(accounts, &HashMap::new(), |_| false, &HashMap::new(), &[instruction], Uuid::now_v7)?;
+    let response =
+        decisions.responses.pop().ok_or_else(|| Failure::internal("an instruction has no result"))??;
+    let receipt = response.outcome.map_err(Failure::Rejected)?;
+    for draft in &mut decisions.postings {
+        draft.value_day = value_day;
+    }
+    writer.post(tx, decisions.postings).await?;
+    let usage = UsageRows::of(accounts);
+    let statements: Vec<_> =
+        decisions.outbox.send().into_iter().chain(decisions.payments.queue()).chain(usage.upsert()).collect();
+    if !statements.is_empty() {
+        tx.write_all(&statements).await?;
+    }
+    decisions.outbox.notify_relay(tx);
+    Ok(receipt)
+}

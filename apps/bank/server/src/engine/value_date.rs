@@ -1,0 +1,49 @@
+//! Validates back-valued postings, whose value date precedes their booking date.
+//!
+//! Back-valuing corrects late or wrong postings. End-of-day processing then recomputes the account's interest
+//! from its opening and posts the difference.
+
+use dujiang_bank_domain::BankCode;
+use dujiang_sdk::{Failure, Transaction};
+use jiff::ToSpan;
+use jiff::civil::Date;
+
+use super::instruction::{InstructionKind, PostingInstruction};
+
+/// One quarter, the interest settlement period. Older errors are corrected manually.
+const DAYS_MAX: i32 = 92;
+
+const OPENED: &str = "SELECT max(opened_on) AS day FROM accounts WHERE account = ANY($1)";
+
+/// Rejects a value date in the future or before the back-valuing window.
+pub(crate) fn require_in_window(day: Date, today: Date) -> Result<(), Failure> {
+    let earliest = today.saturating_sub(DAYS_MAX.days());
+    if (earliest..=today).contains(&day) {
+        return Ok(());
+    }
+    Err(Failure::rejected(BankCode::DayRejected, format!("value_day must be between {earliest} and {today}")))
+}
+
+/// Rejects a value date that is invalid for the instruction's accounts.
+pub(crate) async fn validate_value_day(
+    tx: &Transaction,
+    instruction: &PostingInstruction,
+    day: Date,
+    today: Date,
+) -> Result<(), Failure> {
+    if matches!(instruction.kind, InstructionKind::Transfer { same_unit: false, .. }) {
+        let detail = "only postings within one unit can be back-valued";
+        return Err(Failure::rejected(BankCode::AccountInOtherUnit, detail));
+    }
+    require_in_window(day, today)?;
+    let names: Vec<String> = instruction.accounts().map(|account| account.to_string()).collect();
+    let opened = tx.query_opt(OPENED, &[&names]).await?;
+    let opened: Option<Date> = opened.map(|row| row.try_get("day")).transpose()?.flatten();
+    if let Some(opened) = opened.filter(|opened| day < *opened) {
+        return Err(Failure::rejected(
+            BankCode::DayRejected,
+            format!("value_day precedes the opening of an account on {opened}"),
+        ));
+    }
+    Ok(())
+}

@@ -1,0 +1,86 @@
+//! Background job that exchanges interbank payments and status reports with the clearing system.
+//!
+//! ```text
+//! payment   account -x, clearing +x   queued in the same transaction, resent until final
+//! settled   clearing -x, nostro +x
+//! rejected  clearing -x, account +x
+//! incoming  nostro -x, account +x
+//! ```
+//!
+//! The `clearing` account therefore holds exactly the payments whose outcome is unknown.
+
+use std::time::Duration;
+
+use dujiang_bank_domain::messages::{MessageErrorCode, MessageErrors, status};
+use dujiang_sdk::{Failure, UnitContext};
+
+use crate::clearing::adapter::{ClearingConfig, InboundMessage, Unreachable};
+use crate::operations::payments::interbank_in::credit_all;
+use crate::operations::payments::interbank_out::{self, settle_all};
+
+/// Polling interval when idle.
+const POLL: Duration = Duration::from_millis(250);
+/// Backoff after a failure.
+const RETRY: Duration = Duration::from_secs(1);
+
+#[derive(Debug, thiserror::Error)]
+enum RoundError {
+    #[error(transparent)]
+    Ledger(#[from] Failure),
+    #[error(transparent)]
+    Clearing(#[from] Unreachable),
+}
+
+/// Runs the job for one unit until the future is dropped.
+pub(crate) async fn run(unit: UnitContext, config: &ClearingConfig) {
+    loop {
+        let pause = match round(&unit, config).await {
+            Ok(true) => continue,
+            Ok(false) => POLL,
+            Err(error) => {
+                let unit = unit.unit().name();
+                if let RoundError::Ledger(Failure::Internal { .. } | Failure::Rejected(_)) = &error {
+                    tracing::error!(%unit, error = &error as &dyn std::error::Error, "clearing failed");
+                } else {
+                    tracing::debug!(%unit, %error, "clearing will retry");
+                }
+                RETRY
+            }
+        };
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// Sends due payments and processes one inbound message. Returns false if idle.
+async fn round(unit: &UnitContext, config: &ClearingConfig) -> Result<bool, RoundError> {
+    let name = unit.unit().name();
+    let due = interbank_out::claim(unit, &config.code).await?;
+    let sent = !due.is_empty();
+    for message in due {
+        config.system.send(name, message).await?;
+    }
+    let Some(inbound) = config.system.receive(name).await? else { return Ok(sent) };
+    process(unit, config, &inbound).await?;
+    config.system.acknowledge(name, inbound.number).await?;
+    Ok(true)
+}
+
+/// Processes an inbound message. An unreadable one is logged and skipped so that it does not block the queue.
+async fn process(
+    unit: &UnitContext,
+    config: &ClearingConfig,
+    inbound: &InboundMessage,
+) -> Result<(), RoundError> {
+    let other = |faults: &MessageErrors| {
+        faults.listed().iter().any(|fault| fault.code == MessageErrorCode::MessageUnexpected)
+    };
+    match status::read_pacs002(&inbound.message) {
+        Ok(report) => settle_all(unit, &report).await?,
+        Err(faults) if other(&faults) => {
+            let response = credit_all(unit, &inbound.message).await?;
+            config.system.send(unit.unit().name(), response).await?;
+        }
+        Err(faults) => tracing::error!(%faults, "cannot parse a status report from the clearing system"),
+    }
+    Ok(())
+}

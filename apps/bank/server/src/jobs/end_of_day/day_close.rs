@@ -1,0 +1,92 @@
+//! Last end-of-day step: computes the trial balance, settles between members and closes the day.
+
+use std::ops::RangeInclusive;
+
+use dujiang_bank_domain::end_of_day::{DayError, UnitDay};
+use dujiang_bank_domain::general_ledger::TrialBalance;
+use dujiang_sdk::{Failure, Transaction, TransactionBody, UnitContext};
+use jiff::civil::Date;
+
+use super::member_settlement;
+use crate::common::business_day;
+use crate::common::chart::{accounting_rules, centre};
+use crate::common::errors::{concurrent_update, internal_error};
+use crate::ledger::turnover::{
+    aggregated_turnover, chunks, sum_entries, unaggregated_range, write_turnovers,
+};
+use crate::operations::year_end::{self, TurnoverBefore, is_year_end};
+
+const CLOSE: &str = "
+    INSERT INTO closed_days (day, last_entry)
+    SELECT $1::date, greatest((SELECT max(entry) FROM entries WHERE booking_day = $1::date), max(last_entry), 0)
+    FROM closed_days";
+const INSERT_TURNOVERS: &str = "
+    INSERT INTO turnovers (day, gl, currency, debits_minor, credits_minor)
+    SELECT $1::date, * FROM unnest($2::text[], $3::text[], $4::bigint[], $5::bigint[])";
+const DELETE_AGGREGATES: &str = "DELETE FROM gl_aggregates WHERE day <= $1::date";
+
+/// Closes the day that is being processed and returns it.
+pub(crate) async fn close(unit: &UnitContext, day: &UnitDay) -> Result<Date, Failure> {
+    let closing = day.closing().ok_or_else(|| Failure::internal("no day is being closed"))?;
+    let (mut trial, remaining) = unit.read(&ReadAggregates(closing)).await?;
+    // The day is immutable now, so the chunks need no common snapshot.
+    for part in chunks(remaining) {
+        trial.merge(&unit.read(&SumChunk { day: closing, part }).await?);
+    }
+    trial.clear(accounting_rules()?.chart, centre()?);
+    let year = if is_year_end(closing) { Some(unit.read(&TurnoverBefore(closing)).await?) } else { None };
+    unit.write(&Close { day: closing, trial: &trial, year: year.as_ref() }).await?;
+    Ok(closing)
+}
+
+/// Reads a day's aggregates and the range of entry numbers that they do not cover.
+struct ReadAggregates(Date);
+
+impl TransactionBody for ReadAggregates {
+    type Output = (TrialBalance, RangeInclusive<i64>);
+    async fn run(&self, tx: &Transaction) -> Result<Self::Output, Failure> {
+        Ok((aggregated_turnover(tx, self.0).await?, unaggregated_range(tx, self.0).await?))
+    }
+}
+
+struct SumChunk {
+    day: Date,
+    part: RangeInclusive<i64>,
+}
+
+impl TransactionBody for SumChunk {
+    type Output = TrialBalance;
+    async fn run(&self, tx: &Transaction) -> Result<TrialBalance, Failure> {
+        sum_entries(tx, self.day, self.part.clone()).await
+    }
+}
+
+struct Close<'a> {
+    day: Date,
+    trial: &'a TrialBalance,
+    /// At year end, the cumulative trial balance of all earlier days.
+    year: Option<&'a TrialBalance>,
+}
+
+impl TransactionBody for Close<'_> {
+    type Output = ();
+    async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
+        let mut trial = self.trial.clone();
+        member_settlement::settle(tx, self.day, &mut trial).await?;
+        let mut record = business_day::lock(tx).await?;
+        match record.close(&trial) {
+            Ok(day) if day == self.day => {}
+            // Another instance closed the day.
+            Ok(_) | Err(DayError::WrongPhase(_)) => return Err(concurrent_update()),
+            Err(error) => return Err(internal_error(&error)),
+        }
+        tx.query(CLOSE, &[&self.day]).await?;
+        write_turnovers(tx, INSERT_TURNOVERS, self.day, &trial).await?;
+        tx.query(DELETE_AGGREGATES, &[&self.day]).await?;
+        if let Some(before) = self.year {
+            trial.merge(before);
+            year_end::close(tx, self.day, &trial).await?;
+        }
+        business_day::write(tx, &record).await
+    }
+}

@@ -1,0 +1,80 @@
+//! End-of-day step that marks inactive accounts dormant and suspends customers whose KYC grace period has
+//! ended. It uses the same transitions and journal records as a manual request.
+
+use dujiang_bank_domain::AccountNumber;
+use dujiang_bank_domain::end_of_day::SliceId;
+use dujiang_bank_domain::parties::party::DOCUMENT_GRACE_DAYS;
+use dujiang_bank_domain::parties::state::{DORMANT_AFTER_DAYS, LifecycleTransition};
+use dujiang_sdk::{Failure, Transaction, TransactionBody};
+
+use super::kyc_expiry::{self, record_expired};
+use crate::common::rows::parse_account_number;
+use crate::ledger::locking::LockedAccounts;
+use crate::operations::accounts::states::ChangeAccountState;
+use crate::subledgers::slice::{SliceProgress, bounds};
+use crate::tasks::journaling::{self, Initiator};
+use crate::tasks::task::Task;
+
+/// Slice size; each account takes its own statements.
+const ACCOUNTS: usize = 64;
+/// Dormancy candidates, which the transition rechecks against the entries, and accounts of customers past
+/// their KYC grace period. If a slice boundary separates an account's two rows, the second is handled the
+/// next night.
+const CANDIDATES: &str = "
+    (SELECT account, NULL::text AS customer FROM deposit_state JOIN accounts USING (account)
+        WHERE account > $1 AND account <= $2 AND last_activity_on <= $3::date - $4::integer AND state = 'active'
+        ORDER BY account LIMIT $6)
+    UNION ALL
+    (SELECT account, customer FROM kyc_expirations JOIN customers USING (customer) JOIN accounts USING (customer)
+        WHERE account > $1 AND account <= $2 AND since <= $3::date + 1 - $5::integer
+            AND customers.state = 'active' AND accounts.state <> 'closed'
+        ORDER BY account LIMIT $6)
+    ORDER BY account LIMIT $6";
+
+/// Processes the next slice of a range.
+pub(crate) async fn process_slice(
+    tx: &Transaction,
+    slice: SliceId,
+    size: usize,
+) -> Result<SliceProgress, Failure> {
+    record_expired(tx, slice.day).await?;
+    let max_rows = size.min(ACCOUNTS);
+    let (after, through) = bounds(slice);
+    let limit = i64::try_from(max_rows).unwrap_or(i64::MAX);
+    let found = tx
+        .query(CANDIDATES, &[&after, &through, &slice.day, &DORMANT_AFTER_DAYS, &DOCUMENT_GRACE_DAYS, &limit])
+        .await?;
+    let (mut accounts, mut idle, mut customers) = (Vec::new(), Vec::new(), Vec::new());
+    for row in &found {
+        let account = parse_account_number(row.try_get("account")?)?;
+        accounts.push(account);
+        match row.try_get("customer")? {
+            Some(customer) => customers.push(customer),
+            None => idle.push(account),
+        }
+    }
+    // Lock order: customers, accounts, journal.
+    let (customers, their_accounts) = kyc_expiry::lock(tx, slice.day, &customers).await?;
+    if !idle.is_empty() || !their_accounts.is_empty() {
+        LockedAccounts::lock(tx, &[&idle[..], &their_accounts].concat(), 0).await?;
+    }
+    for customer in &customers {
+        kyc_expiry::suspend(tx, customer).await?;
+    }
+    for account in &idle {
+        mark_dormant(tx, *account).await?;
+    }
+    Ok(SliceProgress::of(&accounts, max_rows, |account| *account))
+}
+
+async fn mark_dormant(tx: &Transaction, account: AccountNumber) -> Result<(), Failure> {
+    let step = LifecycleTransition::FallDormant;
+    let task = Task::AccountStep { account, step, to: None, text: String::new() };
+    match journaling::journaled(tx, &task, Initiator::System, ChangeAccountState { account, step }.run(tx))
+        .await
+    {
+        // The account had activity after the cut-off.
+        Ok(_) | Err(Failure::Rejected(_)) => Ok(()),
+        Err(failure) => Err(failure),
+    }
+}

@@ -1,0 +1,67 @@
+//! Tracks customers whose identity documents have expired, and suspends them after the grace period.
+
+use std::collections::BTreeSet;
+
+use dujiang_bank_domain::AccountNumber;
+use dujiang_bank_domain::parties::party_state::PartyTransition;
+use dujiang_sdk::{Failure, Transaction, TransactionBody};
+use jiff::civil::Date;
+
+use crate::common::rows::parse_account_number;
+use crate::operations::customers::kyc::ChangeCustomerState;
+use crate::tasks::journaling::{self, Initiator};
+use crate::tasks::task::Task;
+
+/// Customers whose last document expires on day `$1`.
+const INSERT_EXPIRED: &str = "
+    INSERT INTO kyc_expirations (customer, since)
+    SELECT DISTINCT customer, $1::date + 1 FROM identity_documents AS ended JOIN customers USING (customer)
+    WHERE valid_until = $1::date AND state = 'active' AND NOT EXISTS (SELECT FROM identity_documents AS other
+        WHERE other.customer = ended.customer AND (other.valid_until IS NULL OR other.valid_until > $1::date))
+    ORDER BY customer ON CONFLICT DO NOTHING";
+const LOCK: &str = "
+    SELECT customer FROM customers WHERE customer = ANY($1) AND state = 'active' ORDER BY customer FOR NO KEY UPDATE";
+/// Handles a document added concurrently with the listing.
+const DELETE_RENEWED: &str = "
+    DELETE FROM kyc_expirations WHERE customer = ANY($1) AND EXISTS (SELECT FROM identity_documents AS renewed
+        WHERE renewed.customer = kyc_expirations.customer AND (valid_until IS NULL OR valid_until > $2))";
+const ACCOUNTS: &str = "
+    SELECT customer, account FROM kyc_expirations JOIN accounts USING (customer) WHERE customer = ANY($1)";
+const SUSPENDED: &str = "UPDATE kyc_expirations SET suspended = true WHERE customer = $1";
+
+/// Records the customers whose last document expires on `day`.
+pub(crate) async fn record_expired(tx: &Transaction, day: Date) -> Result<(), Failure> {
+    tx.query(INSERT_EXPIRED, &[&day]).await.map(drop)
+}
+
+/// Locks and rechecks customers past their grace period. Returns those still due and their accounts, to be
+/// locked next.
+pub(crate) async fn lock(
+    tx: &Transaction,
+    day: Date,
+    customers: &[String],
+) -> Result<(BTreeSet<String>, Vec<AccountNumber>), Failure> {
+    let (mut due, mut accounts) = (BTreeSet::new(), Vec::new());
+    if customers.is_empty() {
+        return Ok((due, accounts));
+    }
+    let mut active = Vec::new();
+    for row in tx.query(LOCK, &[&customers]).await? {
+        active.push(row.try_get::<_, String>("customer")?);
+    }
+    tx.query(DELETE_RENEWED, &[&active, &day]).await?;
+    for row in tx.query(ACCOUNTS, &[&active]).await? {
+        due.insert(row.try_get("customer")?);
+        accounts.push(parse_account_number(row.try_get("account")?)?);
+    }
+    Ok((due, accounts))
+}
+
+/// Suspends a customer, with the same transition and journal record as a manual request.
+pub(crate) async fn suspend(tx: &Transaction, customer: &str) -> Result<(), Failure> {
+    let step = PartyTransition::Suspend;
+    let task = Task::CustomerStep { customer: customer.to_owned(), step };
+    journaling::journaled(tx, &task, Initiator::System, ChangeCustomerState { customer, step }.run(tx))
+        .await?;
+    tx.query(SUSPENDED, &[&customer]).await.map(drop)
+}

@@ -1,0 +1,166 @@
+//! Drives a unit's end-of-day processing through its phases.
+//!
+//! All progress is stored in the database, so any instance can resume it. Each slice is one fenced
+//! transaction.
+//!
+//! Payments do not wait for it. After the cut-off they are booked on the next day, so closing balances are
+//! read without locks. Accounts are locked only to post to them, as on interest settlement days.
+
+use std::time::Duration;
+
+use dujiang_bank_domain::AccountNumber;
+use dujiang_bank_domain::end_of_day::day::RANGES_MAX;
+use dujiang_bank_domain::end_of_day::{DayError, Phase, Step, UnitDay};
+use dujiang_sdk::{Failure, Problem, Transaction, TransactionBody, UnitContext};
+use futures_util::future::join_all;
+use jiff::civil::Time;
+
+use super::day_close;
+use super::metrics::Metrics;
+use super::range_worker::process_range;
+use crate::catalog::products::ReadCatalog;
+use crate::common::business_day;
+use crate::common::clock::now_in_china;
+use crate::common::errors::internal_error;
+use crate::operations::cut_off::{CutOff, is_due};
+
+/// Polling interval when idle.
+const POLL: Duration = Duration::from_millis(250);
+/// Backoff after a failure.
+const RETRY: Duration = Duration::from_secs(1);
+/// Ranges processed concurrently. More would only take capacity from payments.
+const RANGES: usize = 2;
+
+/// The planner's histogram of account numbers. Stale statistics only make the ranges uneven.
+const BOUNDS: &str = "
+    SELECT unnest(histogram_bounds::text::text[]) AS bound FROM pg_stats
+    WHERE schemaname = current_schema() AND tablename = 'accounts' AND attname = 'account'";
+
+/// Runs for one unit until dropped. Without a `cut_off` time, cut-offs are manual.
+pub(crate) async fn run(unit: UnitContext, cut_off: Option<Time>, metrics: &Metrics) {
+    loop {
+        let pause = match step(&unit, cut_off, metrics).await {
+            Ok(true) => continue,
+            Ok(false) => POLL,
+            Err(failure) => {
+                metrics.record_failure(unit.unit().name());
+                let error = &failure as &dyn std::error::Error;
+                match failure {
+                    Failure::Internal { .. } | Failure::Rejected(_) | Failure::Unknown { .. } => {
+                        tracing::error!(unit = %unit.unit().name(), error, "end-of-day processing failed");
+                    }
+                    _ => {
+                        tracing::debug!(unit = %unit.unit().name(), error, "end-of-day processing will retry");
+                    }
+                }
+                // A failure that needs an operator carries its own retry delay.
+                match failure {
+                    Failure::Rejected(Problem { retry_after: Some(seconds), .. }) => {
+                        Duration::from_secs(seconds.into())
+                    }
+                    _ => RETRY,
+                }
+            }
+        };
+        tokio::time::sleep(pause).await;
+    }
+}
+
+/// Runs the next phase. Returns false if idle.
+async fn step(unit: &UnitContext, cut_off: Option<Time>, metrics: &Metrics) -> Result<bool, Failure> {
+    let day = unit.read(&ReadDay).await?;
+    metrics.set_closing(unit.unit().name(), &day);
+    match day.phase() {
+        Phase::Open => {
+            let now = now_in_china();
+            if !cut_off.is_some_and(|time| is_due(day.open(), time, now)) {
+                return Ok(false);
+            }
+            let taken = unit.write(&CutOff { now }).await?;
+            tracing::info!(unit = %unit.unit().name(), day = %taken.day, "cut-off taken");
+        }
+        Phase::Due(step) => unit.write(&Start { step }).await?,
+        Phase::Running(_) => {
+            // Catalog changes take effect after the closing day, so one read suffices.
+            let catalog = unit.read(&ReadCatalog).await?;
+            let ranges = 0..day.ranges().len();
+            let each = ranges.map(|range| process_range(unit, range, &catalog, metrics));
+            join_all(each).await.into_iter().collect::<Result<(), Failure>>()?;
+        }
+        Phase::TrialBalance => {
+            let closed = day_close::close(unit, &day).await?;
+            tracing::info!(unit = %unit.unit().name(), day = %closed, "business day closed");
+        }
+    }
+    Ok(true)
+}
+
+struct ReadDay;
+
+impl TransactionBody for ReadDay {
+    type Output = UnitDay;
+    async fn run(&self, tx: &Transaction) -> Result<UnitDay, Failure> {
+        business_day::read(tx).await
+    }
+}
+
+/// Starts a step by splitting the accounts into ranges.
+struct Start {
+    step: Step,
+}
+
+impl TransactionBody for Start {
+    type Output = ();
+    async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
+        let mut bounds = Vec::new();
+        for row in tx.query(BOUNDS, &[]).await? {
+            bounds.extend(row.try_get::<_, &str>("bound")?.parse::<AccountNumber>().ok());
+        }
+        let mut day = business_day::lock(tx).await?;
+        match day.start(self.step, &split_points(&bounds, RANGES)) {
+            Ok(()) => business_day::write(tx, &day).await,
+            // Another instance did this just before it lost the unit.
+            Err(DayError::WrongPhase(_)) => Ok(()),
+            Err(error) => Err(internal_error(&error)),
+        }
+    }
+}
+
+/// Chooses boundaries of roughly equal ranges from equal-frequency histogram bounds.
+fn split_points(bounds: &[AccountNumber], ranges: usize) -> Vec<AccountNumber> {
+    let ranges = ranges.min(RANGES_MAX);
+    let mut cuts: Vec<_> =
+        (1..ranges).filter_map(|n| bounds.get(bounds.len() * n / ranges)).copied().collect();
+    cuts.sort_unstable();
+    cuts.dedup();
+    cuts
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_api::Slot;
+
+    use super::*;
+
+    #[test]
+    fn splits_ranges_evenly() {
+        let number = |serial| AccountNumber::new(Slot::new(1).unwrap(), serial).unwrap();
+        let bounds: Vec<_> = (0..=100).map(|n| number(n * 10)).collect();
+        assert_eq!(split_points(&bounds, 4), [number(250), number(500), number(750)]);
+        assert_eq!(split_points(&bounds[..1], 4), [number(0)]);
+        assert!(split_points(&[], 4).is_empty(), "one range without statistics");
+    }
+
+    #[test]
+    fn internal_error_includes_causes() {
+        let account = number_of(7);
+        let why = dujiang_bank_domain::end_of_day::ProcessingError::NoPayee;
+        let error = dujiang_bank_domain::end_of_day::SliceError { account, cause: why };
+        let message = internal_error(&error).to_string();
+        assert!(message.contains(&account.to_string()) && message.contains("no payout account"), "{message}");
+    }
+
+    fn number_of(serial: u64) -> AccountNumber {
+        AccountNumber::new(Slot::new(1).unwrap(), serial).unwrap()
+    }
+}

@@ -1,0 +1,101 @@
+//! Background job that maintains intraday general ledger aggregates, so trial balances only need to sum
+//! recent entries.
+//!
+//! The open day and the closing day share the entry sequence. Each chunk of numbers is aggregated for both,
+//! and `business_day.aggregated_through` is the watermark.
+
+use std::ops::RangeInclusive;
+use std::time::{Duration, Instant};
+
+use dujiang_sdk::{Failure, Transaction, TransactionBody, UnitContext};
+
+use crate::common::visibility_barrier::after_barrier;
+use crate::ledger::turnover::{Days, sum_entries, unaggregated_range, write_turnovers};
+
+/// Entry numbers per chunk: about 5 ms of work.
+const CHUNK_SIZE: i64 = 10_000;
+/// Polling interval when idle.
+const POLL: Duration = Duration::from_millis(500);
+/// Sleep per unit of work time. A tenth of a CPU keeps up with the busiest unit.
+const THROTTLE_FACTOR: u32 = 9;
+
+const ADVANCE_WATERMARK: &str = "UPDATE business_day SET aggregated_through = $2 WHERE aggregated_through = $1 RETURNING aggregated_through";
+const ADD: &str = "
+    INSERT INTO gl_aggregates (day, gl, currency, debits_minor, credits_minor)
+    SELECT $1::date, * FROM unnest($2::text[], $3::text[], $4::bigint[], $5::bigint[])
+    ON CONFLICT (day, gl, currency) DO UPDATE SET
+        debits_minor = gl_aggregates.debits_minor + excluded.debits_minor,
+        credits_minor = gl_aggregates.credits_minor + excluded.credits_minor";
+
+/// Runs for one unit until dropped, independently of end-of-day processing, which can stall.
+pub(crate) async fn run(unit: UnitContext) {
+    loop {
+        let started = Instant::now();
+        match aggregate_entries(&unit, CHUNK_SIZE).await {
+            Ok(true) => {
+                tokio::time::sleep(started.elapsed() * THROTTLE_FACTOR).await;
+                continue;
+            }
+            Ok(false) => {}
+            Err(failure @ (Failure::Internal { .. } | Failure::Rejected(_))) => {
+                let error = &failure as &dyn std::error::Error;
+                tracing::error!(unit = %unit.unit().name(), error, "general ledger aggregation failed");
+            }
+            Err(failure) => {
+                tracing::debug!(unit = %unit.unit().name(), %failure, "general ledger aggregation will retry");
+            }
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+/// Aggregates the next `size` entry numbers. Returns false if the chunk is incomplete or a transaction in
+/// flight may hold one of its numbers.
+pub async fn aggregate_entries(unit: &UnitContext, size: i64) -> Result<bool, Failure> {
+    match unit.read(&NextChunk(size)).await? {
+        Some(part) => Ok(after_barrier(unit, &AggregateChunk(part)).await?.is_some()),
+        None => Ok(false),
+    }
+}
+
+/// Finds the next chunk, provided that its last number or a later one is committed. Allocation is not enough:
+/// after a crash, PostgreSQL reissues sequence values that no commit followed.
+struct NextChunk(i64);
+
+impl TransactionBody for NextChunk {
+    type Output = Option<RangeInclusive<i64>>;
+    async fn run(&self, tx: &Transaction) -> Result<Self::Output, Failure> {
+        for day in Days::read(tx).await?.unclosed() {
+            let (first, last) = unaggregated_range(tx, day).await?.into_inner();
+            let end = first.saturating_add(self.0 - 1);
+            if end <= last {
+                return Ok(Some(first..=end));
+            }
+        }
+        Ok(None)
+    }
+}
+
+/// Aggregates a chunk whose entries are all visible.
+struct AggregateChunk(RangeInclusive<i64>);
+
+impl TransactionBody for AggregateChunk {
+    type Output = ();
+    async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
+        let mut parts = Vec::new();
+        for day in Days::read(tx).await?.unclosed() {
+            parts.push((day, sum_entries(tx, day, self.0.clone()).await?));
+        }
+        // Write last, because event readers and end-of-day workers wait for writers.
+        let (before, last) = (self.0.start() - 1, self.0.end());
+        if tx.query_opt(ADVANCE_WATERMARK, &[&before, last]).await?.is_none() {
+            // Another instance did this just before it lost the unit.
+            return Ok(());
+        }
+        // Aggregates of a day closed meanwhile are never read; the next closing deletes them.
+        for (day, part) in &parts {
+            write_turnovers(tx, ADD, *day, part).await?;
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,56 @@
+//! Background job that expires authorization holds.
+
+use std::time::Duration;
+
+use dujiang_sdk::{Failure, Transaction, TransactionBody, UnitContext};
+use uuid::Uuid;
+
+use crate::ledger::locking::LOCK_ACCOUNTS;
+
+/// Polling interval when idle.
+const POLL: Duration = Duration::from_millis(500);
+/// Holds expired per transaction, which locks their accounts for a few milliseconds.
+const EXPIRING_MAX: i64 = 100;
+
+/// Skips holds that are being captured or released.
+const DUE: &str = "
+    SELECT hold, account FROM holds WHERE state = 'open' AND expires_at <= now()
+    ORDER BY expires_at LIMIT $1 FOR NO KEY UPDATE SKIP LOCKED";
+const EXPIRE: &str = "UPDATE holds SET state = 'expired' WHERE hold = ANY($1)";
+
+/// Expires holds of one unit until the future is dropped.
+pub(crate) async fn expire(unit: UnitContext) {
+    loop {
+        match unit.write(&Expire).await {
+            Ok(ended) if ended == EXPIRING_MAX => continue,
+            Ok(_) => {}
+            Err(failure @ (Failure::Internal { .. } | Failure::Rejected(_))) => {
+                let error = &failure as &dyn std::error::Error;
+                tracing::error!(unit = %unit.unit().name(), error, "hold expiry failed");
+            }
+            Err(failure) => tracing::debug!(unit = %unit.unit().name(), %failure, "hold expiry will retry"),
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+struct Expire;
+
+impl TransactionBody for Expire {
+    /// The number of expired holds.
+    type Output = i64;
+    async fn run(&self, tx: &Transaction) -> Result<i64, Failure> {
+        let due = tx.query(DUE, &[&EXPIRING_MAX]).await?;
+        if due.is_empty() {
+            return Ok(0);
+        }
+        let (mut holds, mut accounts) = (Vec::with_capacity(due.len()), Vec::with_capacity(due.len()));
+        for row in &due {
+            holds.push(row.try_get::<_, Uuid>(0)?);
+            accounts.push(row.try_get::<_, String>(1)?);
+        }
+        tx.query(LOCK_ACCOUNTS, &[&accounts]).await?;
+        tx.query(EXPIRE, &[&holds]).await?;
+        Ok(i64::try_from(holds.len()).unwrap_or(i64::MAX))
+    }
+}

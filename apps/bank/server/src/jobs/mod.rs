@@ -1,0 +1,6 @@
+//! Background jobs, run for each unit in its home data center.
+
+pub(crate) mod clearing;
+pub(crate) mod end_of_day;
+pub(crate) mod gl_aggregation;
+pub(crate) mod hold_expiry;

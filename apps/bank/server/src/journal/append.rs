@@ -1,0 +1,142 @@
+//! Appends records to the business journal's hash chain.
+
+use dujiang_bank_domain::controls::journal::{
+    Actor, Chain, Checkpoint, Digest, JournalAction, JournalId, Record, STATE_BYTES_MAX,
+};
+use dujiang_sdk::{BoundStatement, Failure, Transaction};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use sha2::Digest as _;
+use tokio_postgres::Row;
+
+/// Serializes appends. Lock order: accounts before the journal.
+const LOCK: &str = "SELECT pg_advisory_xact_lock(1684826988, 5)";
+const HEAD: &str = "
+    SELECT id, number, digest FROM journal_id
+        LEFT JOIN LATERAL (SELECT number, digest FROM journal ORDER BY number DESC LIMIT 1) AS last ON true";
+const ADD: &str = "
+    INSERT INTO journal (number, previous, actor, role, at, action, kind, object, before, after, approved_by, approved_role,
+        approved_at, digest)
+    VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12, $13, $14)";
+const ACCOUNT: &str = "
+    SELECT json_build_object('state', state, 'balance_minor', balance_minor, 'blocks', ARRAY(
+        SELECT json_build_object('block', block, 'scope', scope, 'reason', reason, 'amount_minor', amount_minor, 'until', until_day)
+        FROM account_blocks WHERE account_blocks.account = accounts.account AND lifted_at IS NULL ORDER BY block)) AS object
+    FROM accounts WHERE account = $1";
+
+const CUSTOMER: &str = "
+    SELECT json_build_object('state', state, 'kind', kind, 'incapable', incapable,
+        'documents', (SELECT count(*) FROM identity_documents WHERE identity_documents.customer = customers.customer),
+        'relations', (SELECT count(*) FROM relations WHERE relations.customer = customers.customer)) AS object
+    FROM customers WHERE customer = $1";
+
+/// The actor recorded for background jobs.
+pub(crate) fn system_actor() -> Actor {
+    Actor { id: "bank".into(), role: "program".into() }
+}
+
+/// Journals account state changes made by the bank itself.
+pub(crate) async fn record_system_change(
+    tx: &Transaction,
+    accounts: &[String],
+    action: &str,
+) -> Result<(), Failure> {
+    let mut events = Vec::with_capacity(accounts.len());
+    for account in accounts {
+        events.push(JournalAction {
+            actor: system_actor(),
+            at: Timestamp::now(),
+            name: action.to_owned(),
+            kind: "account".into(),
+            object: account.clone(),
+            before: None,
+            after: snapshot(tx, "account", account).await?.as_ref().map(state_text),
+            approval: None,
+        });
+    }
+    append(tx, events).await
+}
+
+/// The current state of an account or customer. Other objects have append-only tables and need no snapshot.
+pub(crate) async fn snapshot(tx: &Transaction, kind: &str, object: &str) -> Result<Option<Value>, Failure> {
+    let sql = match kind {
+        "account" => ACCOUNT,
+        "customer" => CUSTOMER,
+        _ => return Ok(None),
+    };
+    let row = tx.query_opt(sql, &[&object]).await?;
+    Ok(row.map(|row| row.try_get("object")).transpose()?)
+}
+
+/// Serializes a state, substituting its digest if it is too large.
+pub(crate) fn state_text(state: &Value) -> String {
+    let text = state.to_string();
+    if text.len() <= STATE_BYTES_MAX {
+        return text;
+    }
+    let digest = Digest::from_bytes(sha2::Sha256::digest(&text).into());
+    json!({"bytes": text.len(), "sha256": digest.to_string()}).to_string()
+}
+
+pub(crate) async fn append(tx: &Transaction, events: Vec<JournalAction>) -> Result<(), Failure> {
+    if events.is_empty() {
+        return Ok(());
+    }
+    let [_, head] = tx.batch(&[BoundStatement::new(LOCK, &[]), BoundStatement::new(HEAD, &[])]).await?;
+    let head = head.first().ok_or_else(|| Failure::internal("the journal ID is missing"))?;
+    let id = JournalId::new(head.try_get::<_, &str>("id")?);
+    let id = id.ok_or_else(|| Failure::internal("the journal ID is malformed"))?;
+    let mut chain = match head.try_get::<_, Option<i64>>("number")? {
+        Some(_) => {
+            Chain::resume(id, Checkpoint { number: number(head, "number")?, digest: digest(head, "digest")? })
+        }
+        None => Chain::begin(id),
+    };
+    for event in events {
+        let record = chain
+            .append(event)
+            .map_err(|error| Failure::internal(format!("cannot append to the journal: {error}")))?;
+        add(tx, &record).await?;
+    }
+    Ok(())
+}
+
+async fn add(tx: &Transaction, record: &Record) -> Result<(), Failure> {
+    let number = i64::try_from(record.number).map_err(|_| Failure::internal("the journal is full"))?;
+    let (previous, digest) = (record.previous.as_bytes().as_slice(), record.digest.as_bytes().as_slice());
+    let JournalAction { actor: who, at, name: what, kind, object, before, after, approval } = &record.action;
+    let approved_by = approval.as_ref().map(|approval| &approval.by.id);
+    let approved_role = approval.as_ref().map(|approval| &approval.by.role);
+    let approved_at = approval.as_ref().map(|approval| approval.at);
+    tx.query(
+        ADD,
+        &[
+            &number,
+            &previous,
+            &who.id,
+            &who.role,
+            at,
+            what,
+            kind,
+            object,
+            before,
+            after,
+            &approved_by,
+            &approved_role,
+            &approved_at,
+            &digest,
+        ],
+    )
+    .await
+    .map(drop)
+}
+
+pub(super) fn number(row: &Row, column: &str) -> Result<u64, Failure> {
+    let number: i64 = row.try_get(column)?;
+    u64::try_from(number).map_err(|_| Failure::internal("negative journal record number"))
+}
+
+pub(super) fn digest(row: &Row, column: &str) -> Result<Digest, Failure> {
+    let bytes = row.try_get::<_, &[u8]>(column)?.try_into();
+    bytes.map(Digest::from_bytes).map_err(|_| Failure::internal("a journal digest is not 32 bytes long"))
+}

@@ -1,0 +1,298 @@
+//! Exports the business journal and verifies its hash chain incrementally.
+
+use dujiang_bank_domain::controls::journal::{
+    Actor, Approval, Checkpoint, Digest, JournalAction, JournalId, Record, Tampering, VerifiedChain, verify,
+};
+use dujiang_sdk::{Failure, Transaction, TransactionBody, UnitContext};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use tokio_postgres::Row;
+
+use super::append::{digest, number};
+
+/// Records per read.
+const PAGE_SIZE: i64 = 1_000;
+
+const READ: &str = "
+    SELECT id, number, previous, actor, role, at, action, kind, object, before, after, approved_by, approved_role, approved_at, digest
+    FROM journal, journal_id WHERE number > $1 ORDER BY number LIMIT $2";
+
+/// A journal record in the export format (JSON Lines).
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct JournalLine {
+    /// Journal ID.
+    journal: String,
+    number: u64,
+    previous: String,
+    actor: String,
+    role: String,
+    at: Timestamp,
+    action: String,
+    kind: String,
+    object: String,
+    before: Option<String>,
+    after: Option<String>,
+    approved: Option<Approved>,
+    digest: String,
+}
+
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Approved {
+    by: String,
+    role: String,
+    at: Timestamp,
+}
+
+impl JournalLine {
+    fn from_row(row: &Row) -> Result<Self, Failure> {
+        let approved = match row.try_get("approved_by")? {
+            Some(by) => {
+                Some(Approved { by, role: row.try_get("approved_role")?, at: row.try_get("approved_at")? })
+            }
+            None => None,
+        };
+        Ok(Self {
+            journal: row.try_get("id")?,
+            number: number(row, "number")?,
+            previous: digest(row, "previous")?.to_string(),
+            actor: row.try_get("actor")?,
+            role: row.try_get("role")?,
+            at: row.try_get("at")?,
+            action: row.try_get("action")?,
+            kind: row.try_get("kind")?,
+            object: row.try_get("object")?,
+            before: row.try_get("before")?,
+            after: row.try_get("after")?,
+            approved,
+            digest: digest(row, "digest")?.to_string(),
+        })
+    }
+
+    /// Journal ID.
+    pub fn journal(&self) -> &str {
+        &self.journal
+    }
+
+    /// Sequence number.
+    pub fn number(&self) -> u64 {
+        self.number
+    }
+
+    /// Converts the line to a record. A malformed digest becomes zero, which fails verification.
+    fn record(self) -> Record {
+        let digest = |text: &str| text.parse().unwrap_or(Digest::from_bytes([0; 32]));
+        Record {
+            number: self.number,
+            previous: digest(&self.previous),
+            digest: digest(&self.digest),
+            action: JournalAction {
+                actor: Actor { id: self.actor, role: self.role },
+                at: self.at,
+                name: self.action,
+                kind: self.kind,
+                object: self.object,
+                before: self.before,
+                after: self.after,
+                approval: self.approved.map(|approved| Approval {
+                    by: Actor { id: approved.by, role: approved.role },
+                    at: approved.at,
+                }),
+            },
+        }
+    }
+}
+
+struct Read {
+    after: i64,
+}
+
+impl TransactionBody for Read {
+    type Output = Vec<JournalLine>;
+    async fn run(&self, tx: &Transaction) -> Result<Vec<JournalLine>, Failure> {
+        tx.query(READ, &[&self.after, &PAGE_SIZE]).await?.iter().map(JournalLine::from_row).collect()
+    }
+}
+
+/// Reads up to 1,000 records after sequence number `after`; empty at the end.
+pub async fn journal_lines(unit: &UnitContext, after: u64) -> Result<Vec<JournalLine>, Failure> {
+    unit.read(&Read { after: i64::try_from(after).unwrap_or(i64::MAX) }).await
+}
+
+/// Parses a checkpoint: `JOURNAL:NUMBER:DIGEST`.
+pub fn journal_checkpoint(text: &str) -> Result<(String, Checkpoint), String> {
+    let parts: Vec<&str> = text.split(':').collect();
+    let [journal, number, digest] = parts.as_slice() else {
+        return Err("a checkpoint must have the form JOURNAL:NUMBER:DIGEST".into());
+    };
+    let number = number.parse().map_err(|_| format!("invalid record number {number:?}"))?;
+    let digest = digest.parse::<Digest>().map_err(|error| error.to_string())?;
+    Ok(((*journal).to_owned(), Checkpoint { number, digest }))
+}
+
+struct Name;
+
+impl TransactionBody for Name {
+    type Output = String;
+    async fn run(&self, tx: &Transaction) -> Result<String, Failure> {
+        Ok(tx.query_one("SELECT id FROM journal_id", &[]).await?.try_get("id")?)
+    }
+}
+
+/// Reads the ID of a unit's journal.
+pub async fn journal_name(unit: &UnitContext) -> Result<String, Failure> {
+    unit.read(&Name).await
+}
+
+/// Verifies a journal in chunks.
+#[derive(Debug)]
+pub struct JournalVerifier {
+    /// Defaults to the journal of the first record.
+    journal: Option<JournalId>,
+    head: Option<Checkpoint>,
+    checkpoints: Vec<(String, Checkpoint)>,
+}
+
+impl JournalVerifier {
+    /// Starts with the journal's ID, if known, and trusted checkpoints. Those of other journals are ignored.
+    pub fn new(journal: Option<String>, checkpoints: Vec<(String, Checkpoint)>) -> Self {
+        Self { journal: journal.and_then(JournalId::new), head: None, checkpoints }
+    }
+
+    /// The number of the last verified record.
+    pub fn last_number(&self) -> u64 {
+        self.head.map_or(0, |head| head.number)
+    }
+
+    /// Checkpoints of this journal up to a record.
+    fn checkpoints_through(&self, journal: &JournalId, through: u64) -> Vec<Checkpoint> {
+        let own = self
+            .checkpoints
+            .iter()
+            .filter(|(name, known)| name == journal.as_str() && known.number <= through);
+        own.map(|(_, known)| *known).collect()
+    }
+
+    /// Verifies the next records.
+    pub fn verify_next(&mut self, lines: Vec<JournalLine>) -> Result<(), Tampering> {
+        let Some(first) = lines.first() else { return Ok(()) };
+        let place = self.last_number() + 1;
+        let journal = match &self.journal {
+            Some(journal) => journal.clone(),
+            None => JournalId::new(first.journal.as_str()).ok_or(Tampering::Changed { position: place })?,
+        };
+        if let Some(at) = lines.iter().position(|line| line.journal != journal.as_str()) {
+            return Err(Tampering::Inserted { position: place + at as u64 });
+        }
+        let records: Vec<Record> = lines.into_iter().map(JournalLine::record).collect();
+        let last = records.last().map_or(0, |record| record.number);
+        let intact = verify(&journal, self.head, &records, &self.checkpoints_through(&journal, last))?;
+        self.head = Some(intact.head);
+        self.journal = Some(journal);
+        Ok(())
+    }
+
+    /// Checks for truncation. Returns a new checkpoint and the count of records after the last trusted one,
+    /// or `None` for an empty journal.
+    pub fn finish(self) -> Result<Option<(String, VerifiedChain)>, Tampering> {
+        let (Some(journal), Some(head)) = (&self.journal, self.head) else {
+            // If the journal ID is unknown, any checkpoint implies missing records.
+            let own = |name: &str| self.journal.as_ref().is_none_or(|journal| journal.as_str() == name);
+            let lost =
+                self.checkpoints.iter().filter(|(name, _)| own(name)).map(|(_, known)| known.number).max();
+            let lost = lost.filter(|number| *number > 0);
+            return lost.map_or(Ok(None), |checkpoint| Err(Tampering::Truncated { last: 0, checkpoint }));
+        };
+        let known = self.checkpoints_through(journal, u64::MAX);
+        verify(journal, Some(head), &[], &known)?;
+        let proven = known.iter().map(|known| known.number).max().unwrap_or(0);
+        let name = format!("{}:{}:{}", journal.as_str(), head.number, head.digest);
+        Ok(Some((name, VerifiedChain { head, unproven: head.number - proven })))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_bank_domain::controls::journal::Chain;
+
+    use super::*;
+
+    fn lines(journal: &str, count: u64) -> Vec<JournalLine> {
+        let mut chain = Chain::begin(JournalId::new(journal).unwrap());
+        let record = |number| {
+            let act = JournalAction {
+                actor: Actor { id: "0001/li".into(), role: "teller".into() },
+                at: Timestamp::from_second(1_797_000_000).unwrap(),
+                name: "block".into(),
+                kind: "account".into(),
+                object: format!("{number}"),
+                before: None,
+                after: Some("{}".into()),
+                approval: None,
+            };
+            let record = chain.append(act).unwrap();
+            JournalLine {
+                journal: journal.into(),
+                number: record.number,
+                previous: record.previous.to_string(),
+                actor: record.action.actor.id,
+                role: record.action.actor.role,
+                at: record.action.at,
+                action: record.action.name,
+                kind: record.action.kind,
+                object: record.action.object,
+                before: record.action.before,
+                after: record.action.after,
+                approved: None,
+                digest: record.digest.to_string(),
+            }
+        };
+        (1..=count).map(record).collect()
+    }
+
+    /// Verifies in chunks of `size`.
+    fn check(
+        lines: &[JournalLine],
+        size: usize,
+        known: &[&str],
+    ) -> Result<Option<(String, VerifiedChain)>, Tampering> {
+        let known = known.iter().map(|text| journal_checkpoint(text).unwrap()).collect();
+        let mut verifier = JournalVerifier::new(Some("a".into()), known);
+        for chunk in lines.chunks(size) {
+            verifier.verify_next(chunk.to_vec())?;
+        }
+        verifier.finish()
+    }
+
+    #[test]
+    fn result_is_independent_of_chunk_size() {
+        let all = lines("a", 10);
+        let (last, intact) = check(&all, 10, &[]).unwrap().unwrap();
+        assert_eq!((intact.head.number, intact.unproven), (10, 10));
+        let other = check(
+            &lines("b", 0),
+            1,
+            &["b:7:0000000000000000000000000000000000000000000000000000000000000000"],
+        );
+        assert_eq!(other, Ok(None), "of another journal");
+        for size in 1..11 {
+            let (again, intact) = check(&all, size, &[&last]).unwrap().unwrap();
+            assert_eq!((again.as_str(), intact.unproven), (last.as_str(), 0), "{size}");
+            let cut = check(&all[..9], size, &[&last]);
+            assert_eq!(cut, Err(Tampering::Truncated { last: 9, checkpoint: 10 }), "{size}");
+            let mut changed = all.clone();
+            changed[4].object = "6".into();
+            assert_eq!(check(&changed, size, &[&last]), Err(Tampering::Changed { position: 5 }), "{size}");
+        }
+        assert_eq!(check(&[], 1, &[&last]), Err(Tampering::Truncated { last: 0, checkpoint: 10 }));
+        assert_eq!(check(&lines("b", 1), 1, &[]), Err(Tampering::Inserted { position: 1 }));
+    }
+
+    #[test]
+    fn rejects_malformed_checkpoints() {
+        for bad in ["", "a:1", "a:x:00", "a:1:00", "a:-1:00"] {
+            assert!(journal_checkpoint(bad).is_err(), "{bad:?}");
+        }
+    }
+}

@@ -1,0 +1,184 @@
+//! Locks account rows in a deadlock-free order and loads their restrictions.
+
+use std::collections::HashMap;
+
+use dujiang_api::Problem;
+use dujiang_bank_domain::parties::state::Block;
+use dujiang_bank_domain::{AccountNumber, BankCode, Money};
+use dujiang_sdk::{BoundStatement, Failure, Transaction};
+use jiff::civil::Date;
+use tokio_postgres::Row;
+
+use super::account::LockedAccount;
+use super::restrictions::{Restrictions, block_from_row};
+use super::writer::{ALLOCATE, Leg, PostingWriter};
+use crate::common::rows::enum_from_text;
+use crate::policy::principal::Owner;
+
+/// The query that [`LockedAccount::from_row`] decodes, with a lock wait policy.
+///
+/// Rebuilding the array hides its length from the planner, which would otherwise replan short lists and scan
+/// the table for long ones. All batch statements do this.
+macro_rules! lock {
+    ($held:literal) => {
+        concat!(
+            "SELECT account, currency, limit_minor, balance_minor, held_minor, state, blocks,
+                product IN (SELECT code FROM products_with_conditions) AS has_conditions,
+                customer, member || '/' || branch || '/' || product AS location, member
+            FROM accounts WHERE account = ANY(ARRAY(SELECT unnest($1::text[]))) ORDER BY account FOR NO KEY UPDATE ",
+            $held
+        )
+    };
+}
+
+/// Locks in account number order, which prevents deadlocks.
+pub(crate) const LOCK_ACCOUNTS: &str = lock!("");
+/// Skips accounts locked by other transactions.
+pub(crate) const TRY_LOCK_ACCOUNTS: &str = lock!("SKIP LOCKED");
+/// Excludes expired blocks, which have no effect and do not count towards the maximum.
+const BLOCKS: &str = "
+    SELECT account, currency, block, scope, reason, note, account_blocks.amount_minor, from_day, until_day
+    FROM account_blocks JOIN accounts USING (account)
+    WHERE account = ANY($1) AND lifted_at IS NULL AND (until_day IS NULL OR until_day >= $2) ORDER BY account, block";
+
+const CUSTOMERS: &str = "
+    SELECT account, customers.state FROM accounts JOIN customers USING (customer) WHERE account = ANY($1)";
+
+/// A set of locked accounts whose in-memory balances track the pending postings.
+#[derive(Debug, Default)]
+pub(crate) struct LockedAccounts(HashMap<AccountNumber, LockedAccount>);
+
+impl FromIterator<LockedAccount> for LockedAccounts {
+    fn from_iter<T: IntoIterator<Item = LockedAccount>>(accounts: T) -> Self {
+        Self(accounts.into_iter().map(|account| (account.number, account)).collect())
+    }
+}
+
+impl LockedAccounts {
+    /// Decodes the rows of [`LOCK_ACCOUNTS`].
+    pub(crate) fn from_rows(rows: &[Row]) -> Result<Self, Failure> {
+        rows.iter().map(LockedAccount::from_row).collect()
+    }
+
+    /// Locks accounts and allocates `entries` entry numbers.
+    pub(crate) async fn lock(
+        tx: &Transaction,
+        numbers: &[AccountNumber],
+        entries: usize,
+    ) -> Result<(Self, PostingWriter), Failure> {
+        let numbers: Vec<String> = numbers.iter().map(ToString::to_string).collect();
+        let entries = i64::try_from(entries).unwrap_or(i64::MAX);
+        let [accounts, writer] = tx
+            .batch(&[
+                BoundStatement::new(LOCK_ACCOUNTS, &[&numbers]),
+                BoundStatement::new(ALLOCATE, &[&entries]),
+            ])
+            .await?;
+        let (mut accounts, writer) = (Self::from_rows(&accounts)?, PostingWriter::from_rows(&writer)?);
+        accounts.read_restrictions(tx, writer.day()).await?;
+        Ok((accounts, writer))
+    }
+
+    /// Returns an account, or `account.not_found`.
+    pub(crate) fn get(&mut self, number: AccountNumber) -> Result<&mut LockedAccount, Problem> {
+        let missing = || Problem::new(BankCode::AccountNotFound, format!("account {number} was not found"));
+        self.0.get_mut(&number).ok_or_else(missing)
+    }
+
+    /// The owner of an account, if the account exists.
+    pub(crate) fn owner(&self, number: AccountNumber) -> Option<&Owner> {
+        self.0.get(&number).map(|account| &account.owner)
+    }
+
+    /// Accounts whose restrictions must be loaded.
+    pub(crate) fn restricted(&mut self) -> impl Iterator<Item = &mut LockedAccount> {
+        self.0.values_mut().filter(|account| account.is_restricted())
+    }
+
+    /// Accounts that have limits or fees.
+    pub(crate) fn with_conditions(&self) -> impl Iterator<Item = &LockedAccount> {
+        self.0.values().filter(|account| account.conditions.is_some())
+    }
+
+    /// True if any has limits or fees.
+    pub(crate) fn have_conditions(&self) -> bool {
+        self.with_conditions().next().is_some()
+    }
+
+    /// Copies accounts for [`Self::restore`].
+    pub(crate) fn snapshot(&self, numbers: impl Iterator<Item = AccountNumber>) -> Vec<LockedAccount> {
+        numbers.filter_map(|number| self.0.get(&number).cloned()).collect()
+    }
+
+    /// Rolls accounts back to a snapshot.
+    pub(crate) fn restore(&mut self, before: Vec<LockedAccount>) {
+        self.0.extend(before.into_iter().map(|account| (account.number, account)));
+    }
+
+    /// Returns both legs of a transfer, or a rejection with the balances unchanged.
+    pub(crate) fn transfer(
+        &mut self,
+        from: AccountNumber,
+        to: AccountNumber,
+        amount: Money,
+    ) -> Result<[Leg; 2], Problem> {
+        self.get(to)?;
+        self.get(from)?.require_currency(amount.currency)?;
+        self.get(to)?.require_currency(amount.currency)?;
+        let before = self.get(from)?.balance_minor;
+        let debit = self.get(from)?.debit(amount.minor)?;
+        let credit = self.get(to)?.credit(amount.minor);
+        if credit.is_err() {
+            self.get(from)?.balance_minor = before;
+        }
+        Ok([debit, credit?])
+    }
+}
+
+impl LockedAccounts {
+    /// Loads the restrictions of flagged accounts.
+    pub(crate) async fn read_restrictions(&mut self, tx: &Transaction, day: Date) -> Result<(), Failure> {
+        let names: Vec<String> = self.restricted().map(|account| account.number.to_string()).collect();
+        if names.is_empty() {
+            return Ok(());
+        }
+        let [blocks, customers] = tx
+            .batch(&[BoundStatement::new(BLOCKS, &[&names, &day]), BoundStatement::new(CUSTOMERS, &[&names])])
+            .await?;
+        let mut by_account: HashMap<String, Vec<Block>> = HashMap::new();
+        for row in &blocks {
+            by_account.entry(row.try_get("account")?).or_default().push(block_from_row(row)?);
+        }
+        let mut states = HashMap::new();
+        for row in &customers {
+            let state: Option<&str> = row.try_get("state")?;
+            states.insert(row.try_get::<_, String>("account")?, state.map(enum_from_text).transpose()?);
+        }
+        for account in self.restricted() {
+            let name = account.number.to_string();
+            let (blocks, customer) =
+                (by_account.remove(&name).unwrap_or_default(), states.remove(&name).flatten());
+            account.restrictions = Some(Box::new(Restrictions::new(blocks, customer, day)));
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_bank_domain::Currency;
+
+    use super::*;
+    use crate::common::input::BALANCE_MINOR_MAX;
+    use crate::ledger::account::test_account;
+
+    #[test]
+    fn failed_credit_restores_payer() {
+        let (a, b) = (test_account(1, 10, 0), test_account(2, BALANCE_MINOR_MAX, 0));
+        let (from, to) = (a.number, b.number);
+        let mut accounts: LockedAccounts = [a, b].into_iter().collect();
+        let rejected = accounts.transfer(from, to, Money::new(1, Currency::CNY)).unwrap_err();
+        assert_eq!(rejected.code, BankCode::AmountInvalid);
+        assert_eq!(accounts.get(from).unwrap().balance_minor, 10);
+    }
+}

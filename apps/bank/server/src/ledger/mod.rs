@@ -1,0 +1,13 @@
+//! The double-entry ledger. Every movement of money locks its accounts ([`locking`]), builds postings in memory and
+//! writes them in one statement ([`writer`]).
+
+pub(crate) mod account;
+pub(crate) mod conditions;
+pub(crate) mod internal_accounts;
+pub(crate) mod locking;
+pub(crate) mod opening_balance;
+pub(crate) mod posting;
+pub(crate) mod restrictions;
+pub(crate) mod turnover;
+pub(crate) mod usage;
+pub(crate) mod writer;

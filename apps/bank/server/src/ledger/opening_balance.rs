@@ -1,0 +1,38 @@
+//! Computes an account's opening balance on a booking day.
+//!
+//! End-of-day processing books on the previous day while the next is open. The opening balance is therefore
+//! the running balance after the last entry of earlier days, less the day's own entries up to that point.
+
+use dujiang_bank_domain::{AccountNumber, Currency};
+use dujiang_sdk::{Failure, Transaction};
+use jiff::civil::Date;
+
+use crate::common::errors::account_not_found;
+use crate::common::rows::currency_of;
+
+const CURRENCY: &str = "SELECT currency FROM accounts WHERE account = $1";
+const BEFORE: &str = "
+    WITH last AS MATERIALIZED (
+        SELECT entry, balance_after FROM entries WHERE account = $1 AND booking_day < $2::date
+        ORDER BY entry DESC LIMIT 1
+    )
+    SELECT (balance_after - coalesce((
+        SELECT sum(amount_minor) FROM entries
+        WHERE account = $1 AND booking_day = $2::date AND entry < (SELECT entry FROM last)
+    ), 0))::bigint AS minor FROM last";
+
+/// The currency of an existing account.
+pub(crate) async fn account_currency(tx: &Transaction, account: AccountNumber) -> Result<Currency, Failure> {
+    let row = tx.query_opt(CURRENCY, &[&account.to_string()]).await?;
+    currency_of(&row.ok_or_else(|| account_not_found(account))?)
+}
+
+/// The balance at the start of a booking day, in minor units.
+pub(crate) async fn opening_balance(
+    tx: &Transaction,
+    account: AccountNumber,
+    day: Date,
+) -> Result<i64, Failure> {
+    let row = tx.query_opt(BEFORE, &[&account.to_string(), &day]).await?;
+    Ok(row.map(|row| row.try_get("minor")).transpose()?.unwrap_or_default())
+}

@@ -1,0 +1,114 @@
+//! Posting types and states.
+
+use crate::common::rows::text_enum;
+
+text_enum! {
+    /// The type of a posting.
+    pub PostingKind {
+        /// Cash paid in.
+        Deposit = "deposit",
+        /// Cash paid out.
+        Withdrawal = "withdrawal",
+        /// Between two accounts of the unit.
+        Transfer = "transfer",
+        /// To an account of another unit: the paying side.
+        TransferOut = "transfer_out",
+        /// From an account of another unit: the receiving side.
+        TransferIn = "transfer_in",
+        /// Reversal of an earlier posting.
+        Reversal = "reversal",
+        /// Return of a transfer that another unit rejected.
+        TransitReturn = "transit_return",
+        /// A transaction fee or its refund.
+        Fee = "fee",
+        /// To an account of another bank.
+        PaymentOut = "payment_out",
+        /// Settlement of an outgoing interbank payment.
+        PaymentSettled = "payment_settled",
+        /// Return of a payment that another bank rejected.
+        PaymentReturn = "payment_return",
+        /// From an account of another bank.
+        PaymentIn = "payment_in",
+        /// Loan disbursement.
+        LoanDrawn = "loan_drawn",
+        /// Aggregate interest accrual on deposits.
+        DepositAccrual = "deposit_accrual",
+        /// Settled interest.
+        Interest = "interest",
+        /// Withholding tax on interest.
+        InterestTax = "interest_tax",
+        /// Cover for an unfunded interest debit, booked as a receivable.
+        Shortfall = "shortfall",
+        /// An opening or monthly fee, booked as a receivable.
+        FeeDue = "fee_due",
+        /// Collection of a receivable.
+        Collection = "collection",
+        /// From a current account into a time deposit.
+        TimeDeposit = "time_deposit",
+        /// Principal of a time deposit, back to a current account.
+        TimeDepositPaid = "time_deposit_paid",
+        /// Loan repayment.
+        Repayment = "repayment",
+        /// Aggregate interest accrual on loans.
+        LoanAccrual = "loan_accrual",
+        /// Aggregate penalty interest accrual.
+        PenaltyAccrual = "penalty_accrual",
+        /// Aggregate loss provision.
+        Provision = "provision",
+        /// Funds placed in suspense.
+        Suspended = "suspended",
+        /// Funds released from suspense.
+        SuspenseEnded = "suspense_ended",
+        /// Net settlement of a member through the centre.
+        MemberSettlement = "member_settlement",
+        /// Loan write-off against the allowance.
+        WriteOff = "write_off",
+        /// Manual general ledger voucher.
+        Voucher = "voucher",
+        /// Year-end transfer to retained earnings.
+        YearEnd = "year_end",
+        /// Currency exchange.
+        Exchange = "exchange",
+    }
+}
+
+text_enum! {
+    /// The state of a posting.
+    pub PostingState {
+        /// Done.
+        Completed = "completed",
+        /// Debited, but the credit is not yet confirmed.
+        InTransit = "in_transit",
+        /// Reversed by another posting.
+        Reversed = "reversed",
+    }
+}
+
+impl PostingKind {
+    /// The state in which a posting of this type is created.
+    pub(crate) fn initial_state(self) -> PostingState {
+        match self {
+            Self::TransferOut | Self::PaymentOut => PostingState::InTransit,
+            _ => PostingState::Completed,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_match_schema() {
+        use PostingKind::{Deposit, Reversal, Transfer, TransferIn, TransferOut, TransitReturn};
+        for kind in [Deposit, Transfer, TransferOut, TransferIn, Reversal, TransitReturn] {
+            assert_eq!(PostingKind::parse(kind.as_str()).unwrap(), kind);
+            assert_eq!(serde_json::to_value(kind).unwrap(), kind.as_str());
+        }
+        let schema = include_str!("../../migrations/002_ledger.sql");
+        for state in [PostingState::Completed, PostingState::InTransit, PostingState::Reversed] {
+            assert!(schema.contains(&format!("'{state}'")));
+        }
+        assert!(PostingState::parse("lost").is_err());
+    }
+}

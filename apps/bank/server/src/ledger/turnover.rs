@@ -1,0 +1,230 @@
+//! Sums entries into general ledger turnover by member, branch, currency and code.
+//!
+//! Payments write no interbranch or intermember entries, which would add half again to their volume. Those
+//! balances are derived from the amount by which each branch's ledger is out of balance.
+
+use std::ops::RangeInclusive;
+
+use dujiang_bank_domain::Money;
+use dujiang_bank_domain::general_ledger::{BookingEntity, Code, Entry, Side, TrialBalance};
+use dujiang_sdk::{BoundStatement, Failure, Transaction};
+use jiff::civil::Date;
+use tokio_postgres::Row;
+
+use crate::common::chart::{
+    accounting_rules, booking_entity, gl_key, internal_gl_key, parse_gl_key, principal_code, product_class,
+};
+use crate::common::errors::internal_error;
+use crate::common::rows::currency_of;
+
+/// Entry numbers summed per statement: about a second, well below the timeout.
+const CHUNK_SIZE: i64 = 200_000;
+
+const NUMBERS: &str = "
+    SELECT aggregated_through + 1 AS first,
+        (SELECT coalesce(max(entry), 0) FROM entries WHERE booking_day = $1::date) AS last
+    FROM business_day";
+
+/// Inserts the debit and credit sums into a query.
+macro_rules! sums {
+    ($before:literal, $after:literal) => {
+        concat!(
+            $before,
+            " coalesce(-sum(amount_minor) FILTER (WHERE amount_minor < 0), 0)::bigint AS debits,
+            coalesce(sum(amount_minor) FILTER (WHERE amount_minor > 0), 0)::bigint AS credits ",
+            $after
+        )
+    };
+}
+
+const BY_GL_KEY: &str = sums!(
+    "SELECT coalesce(gl, default_gl) AS gl, currency,",
+    "FROM entries WHERE booking_day = $1::date AND entry BETWEEN $2 AND $3 GROUP BY 1, 2"
+);
+/// Customer entries without a stored GL key.
+const ACCOUNTS: &str = sums!(
+    "WITH moved AS MATERIALIZED (SELECT account, currency,",
+    "FROM entries WHERE booking_day = $1::date AND entry BETWEEN $2 AND $3 AND coalesce(gl, default_gl) IS NULL AND account < 'a'
+        GROUP BY account, currency)
+    SELECT member, branch, product, moved.currency, sum(debits)::bigint AS debits, sum(credits)::bigint AS credits
+    FROM moved JOIN accounts USING (account) GROUP BY member, branch, product, moved.currency"
+);
+/// Internal entries without a stored GL key, with the ordering account's branch.
+const INTERNAL: &str = sums!(
+    "SELECT house.account AS word, member, branch, house.currency,",
+    "FROM entries AS house
+        CROSS JOIN LATERAL (SELECT account AS ordering_account FROM postings WHERE posting = house.posting OFFSET 0) AS ordered
+        LEFT JOIN accounts ON accounts.account = ordering_account
+    WHERE house.booking_day = $1::date AND entry BETWEEN $2 AND $3 AND coalesce(gl, default_gl) IS NULL AND house.account >= 'a'
+    GROUP BY house.account, member, branch, house.currency"
+);
+/// Cumulative turnover of closed days through `$1`.
+const CLOSED: &str = "
+    SELECT gl, currency, sum(debits_minor)::bigint AS debits, sum(credits_minor)::bigint AS credits
+    FROM turnovers WHERE day <= $1::date GROUP BY gl, currency";
+/// The last closed day and the open day. A day between them is being closed.
+const DAYS: &str = "SELECT (SELECT max(day) FROM closed_days) AS closed, day AS open FROM business_day";
+const AGGREGATES: &str = "
+    SELECT gl, currency, debits_minor AS debits, credits_minor AS credits FROM gl_aggregates WHERE day = $1::date";
+
+/// The entry numbers of a day that the aggregates do not cover.
+pub(crate) async fn unaggregated_range(tx: &Transaction, day: Date) -> Result<RangeInclusive<i64>, Failure> {
+    let row = tx.query_one(NUMBERS, &[&day]).await?;
+    Ok(row.try_get("first")?..=row.try_get("last")?)
+}
+
+/// Splits a range of entry numbers into chunks.
+pub(crate) fn chunks(numbers: RangeInclusive<i64>) -> impl Iterator<Item = RangeInclusive<i64>> {
+    let (first, last) = numbers.into_inner();
+    let mut next = (first <= last).then_some(first);
+    std::iter::from_fn(move || {
+        let from = next?;
+        let to = last.min(from.saturating_add(CHUNK_SIZE - 1));
+        next = (to < last).then_some(to + 1);
+        Some(from..=to)
+    })
+}
+
+/// Sums a day's entries in a number range, without interbranch and intermember balances.
+pub(crate) async fn sum_entries(
+    tx: &Transaction,
+    day: Date,
+    numbers: RangeInclusive<i64>,
+) -> Result<TrialBalance, Failure> {
+    let (from, to) = numbers.into_inner();
+    let mut entries = Vec::new();
+    let mut all_have_keys = true;
+    for row in &tx.query(BY_GL_KEY, &[&day, &from, &to]).await? {
+        match row.try_get("gl")? {
+            Some(key) => add(&mut entries, parse_gl_key(key)?, row)?,
+            None => all_have_keys = false,
+        }
+    }
+    if !all_have_keys {
+        let calls = [ACCOUNTS, INTERNAL].map(|sql| BoundStatement::new(sql, &[&day, &from, &to]));
+        let [accounts, house] = tx.batch(&calls).await?;
+        for row in &accounts {
+            let place = booking_entity(row.try_get("member")?, row.try_get("branch")?)?;
+            let code = principal_code(&place, &product_class(row.try_get("product")?))?;
+            add(&mut entries, (place, code), row)?;
+        }
+        for row in &house {
+            add(&mut entries, internal_gl(row)?, row)?;
+        }
+    }
+    TrialBalance::of(accounting_rules()?.chart, &entries).map_err(|error| internal_error(&error))
+}
+
+/// The branch and code of an internal account's entries.
+fn internal_gl(row: &Row) -> Result<(BookingEntity, Code), Failure> {
+    let name: &str = row.try_get("word")?;
+    let (member, branch): (Option<&str>, Option<&str>) = (row.try_get("member")?, row.try_get("branch")?);
+    let customer = member.zip(branch).map(|(member, branch)| format!("{member}/{branch}"));
+    let unknown = || Failure::internal(format!("entries of {name} have no general ledger key"));
+    parse_gl_key(&internal_gl_key(name, customer.as_deref()).ok_or_else(unknown)?)
+}
+
+/// Adds the debits and the credits of a row.
+fn add(entries: &mut Vec<Entry>, (place, code): (BookingEntity, Code), row: &Row) -> Result<(), Failure> {
+    let currency = currency_of(row)?;
+    for (side, column) in [(Side::Debit, "debits"), (Side::Credit, "credits")] {
+        let minor: i64 = row.try_get(column)?;
+        if minor != 0 {
+            entries.push(Entry { entity: place.clone(), code, side, amount: Money::new(minor, currency) });
+        }
+    }
+    Ok(())
+}
+
+/// Writes a trial balance with a statement that takes the day and the columns key, currency, debits and
+/// credits.
+pub(crate) async fn write_turnovers(
+    tx: &Transaction,
+    statement: &'static str,
+    day: Date,
+    trial: &TrialBalance,
+) -> Result<(), Failure> {
+    let to_i64 =
+        |minor: i128| i64::try_from(minor).map_err(|_| Failure::internal("a day's turnover is out of range"));
+    let (mut keys, mut currencies, mut debits, mut credits) = (vec![], vec![], vec![], vec![]);
+    for (place, currency, code, turnover) in trial.lines() {
+        keys.push(gl_key(place, code));
+        currencies.push(currency.code());
+        debits.push(to_i64(turnover.debits)?);
+        credits.push(to_i64(turnover.credits)?);
+    }
+    tx.query(statement, &[&day, &keys, &currencies, &debits, &credits]).await.map(drop)
+}
+
+/// Cumulative trial balance of closed days, including interbranch and intermember balances.
+pub(crate) async fn closed_turnover(
+    tx: &Transaction,
+    through: Option<Date>,
+) -> Result<TrialBalance, Failure> {
+    match through {
+        Some(day) => turnover_from_rows(&tx.query(CLOSED, &[&day]).await?),
+        None => Ok(TrialBalance::default()),
+    }
+}
+
+/// Builds a trial balance from rows with `gl`, `currency`, `debits` and `credits`.
+pub(crate) fn turnover_from_rows(rows: &[Row]) -> Result<TrialBalance, Failure> {
+    let mut entries = Vec::new();
+    for row in rows {
+        let ((place, code), currency) = (parse_gl_key(row.try_get("gl")?)?, currency_of(row)?);
+        for (side, column) in [(Side::Debit, "debits"), (Side::Credit, "credits")] {
+            let minor: i64 = row.try_get(column)?;
+            if minor != 0 {
+                entries.push(Entry {
+                    entity: place.clone(),
+                    code,
+                    side,
+                    amount: Money::new(minor, currency),
+                });
+            }
+        }
+    }
+    TrialBalance::of(accounting_rules()?.chart, &entries).map_err(|error| internal_error(&error))
+}
+
+/// The unit's last closed and open business days.
+pub(crate) struct Days {
+    pub(crate) closed: Option<Date>,
+    pub(crate) open: Date,
+}
+
+impl Days {
+    pub(crate) async fn read(tx: &Transaction) -> Result<Self, Failure> {
+        let row = tx.query_one(DAYS, &[]).await?;
+        Ok(Self { closed: row.try_get("closed")?, open: row.try_get("open")? })
+    }
+
+    /// The days that accept entries: the closing day, if any, and the open day.
+    pub(crate) fn unclosed(&self) -> impl Iterator<Item = Date> {
+        let before = self.open.yesterday().ok();
+        let closing = before.filter(|before| self.closed.is_none_or(|closed| *before > closed));
+        closing.into_iter().chain([self.open])
+    }
+}
+
+/// The aggregated part of an unclosed day. In one snapshot, [`unaggregated_range`] covers the rest.
+pub(crate) async fn aggregated_turnover(tx: &Transaction, day: Date) -> Result<TrialBalance, Failure> {
+    turnover_from_rows(&tx.query(AGGREGATES, &[&day]).await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn chunks_cover_range_once() {
+        assert_eq!(chunks(RangeInclusive::new(1, 0)).count(), 0);
+        assert_eq!(chunks(7..=7).collect::<Vec<_>>(), [7..=7]);
+        let wanted = [
+            5..=CHUNK_SIZE + 4,
+            CHUNK_SIZE + 5..=2 * CHUNK_SIZE + 4,
+            2 * CHUNK_SIZE + 5..=2 * CHUNK_SIZE + 5,
+        ];
+        assert_eq!(chunks(5..=2 * CHUNK_SIZE + 5).collect::<Vec<_>>(), wanted);
+    }
+}

@@ -1,0 +1,137 @@
+//! The `dujiang-bank` executable: serves the API or runs a maintenance command.
+
+mod commands;
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::sync::Arc;
+
+use clap::{CommandFactory, Parser, Subcommand};
+use dujiang_bank::{Bank, BankConfig, ClearingConfig, SimulatedClearing};
+use dujiang_sdk::{Options, Server, log_to_stderr};
+use jiff::civil::{Date, Time};
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
+
+/// Core banking on the Dujiang platform. Without a command it serves requests.
+#[derive(Debug, Parser)]
+#[command(version, args_conflicts_with_subcommands = true)]
+struct Cli {
+    #[command(subcommand)]
+    command: Option<Command>,
+    #[command(flatten)]
+    serve: Option<Args>,
+}
+
+#[derive(Debug, Subcommand)]
+enum Command {
+    /// Generates sample data: members, verified customers, current accounts with history, time deposits and
+    /// loans.
+    ///
+    /// Seeds the units whose home is this data center. Existing data is kept, so an interrupted run can be
+    /// repeated. Prints the new current account numbers, one per line.
+    Seed(commands::seed::SeedArgs),
+    /// Verifies or exports the business journals.
+    #[command(subcommand)]
+    Journal(commands::journal::Command),
+    /// Recomputes the local units' ledgers from their entries and reports discrepancies.
+    ///
+    /// Covers postings, balances, interest and the trial balance. Exits with 1 if there are findings.
+    Audit(commands::audit::Args),
+}
+
+#[derive(Debug, clap::Args)]
+struct Args {
+    /// Address to listen on.
+    #[arg(long, value_name = "ADDR")]
+    listen: SocketAddr,
+    /// The units file written by the agent.
+    #[arg(long, value_name = "FILE")]
+    units: PathBuf,
+    /// File with the platform's secret.
+    #[arg(long, value_name = "FILE")]
+    secret: PathBuf,
+    /// File with this instance's identity.
+    #[arg(long, value_name = "FILE")]
+    identity: PathBuf,
+    /// Daily cut-off time in China; later postings belong to the next business day. Without it, cut-offs are
+    /// manual.
+    #[arg(long, value_name = "HH:MM")]
+    cut_off: Option<Time>,
+    /// First business day of new units, such as the open day of a legacy system. Defaults to today.
+    #[arg(long, value_name = "YYYY-MM-DD")]
+    first_day: Option<Date>,
+    /// Clearing system adapter. Without one, interbank payments are rejected.
+    #[arg(long, value_name = "ADAPTER", requires = "bank_code")]
+    clearing: Option<ClearingAdapter>,
+    /// This bank's clearing code: 12 digits.
+    #[arg(long, value_name = "CODE", requires = "clearing")]
+    bank_code: Option<String>,
+    /// Open accounts only for active customers who have completed KYC.
+    #[arg(long)]
+    require_kyc: bool,
+}
+
+/// Available clearing system adapters.
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+enum ClearingAdapter {
+    /// An in-process counterparty for tests and drills. The creditor account number selects its behaviour.
+    Simulated,
+}
+
+impl Args {
+    fn clearing_config(&self) -> Option<ClearingConfig> {
+        let system = match self.clearing? {
+            ClearingAdapter::Simulated => Arc::new(SimulatedClearing::default()),
+        };
+        Some(ClearingConfig { code: self.bank_code.clone()?, system })
+    }
+}
+
+/// The server mostly waits for the database.
+const WORKER_THREADS: usize = 2;
+
+fn main() -> ExitCode {
+    let cli = Cli::parse();
+    log_to_stderr();
+    let runtime =
+        tokio::runtime::Builder::new_multi_thread().worker_threads(WORKER_THREADS).enable_all().build();
+    let result = runtime.map_err(Into::into).and_then(|runtime| runtime.block_on(run(cli)));
+    match result {
+        Ok(()) => ExitCode::SUCCESS,
+        Err(error) => {
+            tracing::error!(error = &*error, "dujiang-bank failed");
+            ExitCode::FAILURE
+        }
+    }
+}
+
+async fn run(cli: Cli) -> Result<(), Box<dyn std::error::Error>> {
+    match (cli.command, cli.serve) {
+        (Some(Command::Seed(args)), _) => commands::seed::run(args).await,
+        (Some(Command::Journal(command)), _) => commands::journal::run(command).await,
+        (Some(Command::Audit(args)), _) => commands::audit::run(args).await,
+        (None, Some(args)) => serve(args).await,
+        (None, None) => Err(Cli::command().render_usage().to_string().into()),
+    }
+}
+
+async fn serve(args: Args) -> Result<(), Box<dyn std::error::Error>> {
+    let shutdown = dujiang_sdk::shutdown_signal()?;
+    let clearing = args.clearing_config();
+    let options =
+        Options { listen: args.listen, units: args.units, secret: args.secret, identity: args.identity };
+    let Args { cut_off, first_day, require_kyc, .. } = args;
+    let bank = Bank::new(BankConfig { cut_off, first_day, clearing, require_kyc });
+    let server = Server::bind(bank, &options).await?;
+    tracing::info!(address = %server.address(), "listening");
+    server
+        .run(async move {
+            shutdown.await;
+            tracing::info!("shutting down");
+        })
+        .await;
+    Ok(())
+}

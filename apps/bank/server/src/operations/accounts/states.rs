@@ -1,0 +1,282 @@
+//! Account state transitions and blocks. The ledger enforces them on every posting.
+
+use dujiang_bank_domain::parties::state::{
+    AccountPosition, AccountState, Block, BlockReason, BlockScope, Lifecycle, LifecycleTransition, StateError,
+};
+use dujiang_bank_domain::{AccountNumber, Money};
+use dujiang_sdk::{Code, Failure, StoredResponse, Transaction, TransactionBody};
+use http::StatusCode;
+use jiff::Timestamp;
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+use tokio_postgres::Row;
+use utoipa::ToSchema;
+use uuid::Uuid;
+
+use crate::common::errors::account_not_found;
+use crate::common::rows::{enum_from_text, enum_to_text};
+use crate::ledger::account::LockedAccount;
+use crate::ledger::locking::LockedAccounts;
+use crate::ledger::restrictions::block_from_row;
+use crate::ledger::writer::PostingWriter;
+
+const NEXT: &str = "SELECT coalesce(max(block), 0) + 1 AS block FROM account_blocks WHERE account = $1";
+const INSERT_BLOCK: &str = "
+    INSERT INTO account_blocks (account, block, scope, reason, note, amount_minor, from_day, until_day, placed_by)
+    VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)";
+const LIFT: &str = "
+    UPDATE account_blocks SET lifted_at = now(), lifted_by = $3 WHERE account = $1 AND block = $2 AND lifted_at IS NULL";
+const SET: &str = "UPDATE accounts SET state = $2 WHERE account = $1";
+/// Activation restarts the dormancy period.
+const RESET_ACTIVITY: &str = "UPDATE deposit_state SET last_activity_on = $2 WHERE account = $1";
+/// The last day with customer activity; interest does not count.
+const LAST_ACTIVITY: &str = "
+    SELECT entries.booking_day FROM entries JOIN postings USING (posting)
+    WHERE entries.account = $1 AND is_customer_activity(kind) ORDER BY entry DESC LIMIT 1";
+const OPENED: &str = "SELECT opened_on FROM accounts WHERE account = $1";
+/// Maximum blocks listed.
+const LIST_MAX: i64 = 100;
+
+macro_rules! blocks {
+    ($which:literal) => {
+        concat!(
+            "SELECT currency, block, scope, reason, note, account_blocks.amount_minor, from_day, until_day, placed_by, ",
+            "placed_at, lifted_by, lifted_at FROM account_blocks JOIN accounts USING (account) WHERE account = $1 ",
+            $which
+        )
+    };
+}
+
+const BLOCK: &str = blocks!("AND block = $2");
+const BLOCKS: &str = blocks!("ORDER BY block DESC LIMIT $2");
+const STATE: &str = "SELECT state FROM accounts WHERE account = $1";
+
+pub(super) fn state_rejection(error: &StateError) -> Failure {
+    Failure::rejected(Code::Rejected, error.to_string())
+}
+
+/// Locks a current account and returns it with the open day.
+async fn lock(tx: &Transaction, number: AccountNumber) -> Result<(LockedAccount, PostingWriter), Failure> {
+    let (mut accounts, writer) = LockedAccounts::lock(tx, &[number], 0).await?;
+    let account = accounts.get(number).map_err(Failure::Rejected)?.clone();
+    require_current_account(&account)?;
+    Ok((account, writer))
+}
+
+/// Rejects bank-managed accounts.
+pub(super) fn require_current_account(account: &LockedAccount) -> Result<(), Failure> {
+    if !account.is_bank_managed() {
+        return Ok(());
+    }
+    let detail = "loans and time deposits have no separate state or blocks; use the linked current account";
+    Err(Failure::rejected(Code::Rejected, detail))
+}
+
+/// Places a block on an account.
+pub(crate) struct PlaceBlock<'a> {
+    pub(crate) account: AccountNumber,
+    pub(crate) scope: BlockScope,
+    pub(crate) reason: BlockReason,
+    pub(crate) note: &'a str,
+    pub(crate) amount: Option<Money>,
+    pub(crate) until: Option<Date>,
+    pub(crate) officer: Option<&'a str>,
+}
+
+impl TransactionBody for PlaceBlock<'_> {
+    type Output = StoredResponse;
+    async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
+        let (account, writer) = lock(tx, self.account).await?;
+        self.amount
+            .map_or(Ok(()), |amount| account.require_currency(amount.currency))
+            .map_err(Failure::Rejected)?;
+        let name = self.account.to_string();
+        let number: i32 = tx.query_one(NEXT, &[&name]).await?.try_get("block")?;
+        let block = Block {
+            id: number.try_into().map_err(|_| Failure::internal("negative block number"))?,
+            scope: self.scope,
+            reason: self.reason,
+            note: self.note.to_owned(),
+            amount: self.amount,
+            from: writer.day(),
+            until: self.until,
+        };
+        account.state().block(block).map_err(|error| state_rejection(&error))?;
+        let (scope, reason) = (enum_to_text(&self.scope)?, enum_to_text(&self.reason)?);
+        let minor = self.amount.map(|amount| amount.minor);
+        let (from, until) = (writer.day(), self.until);
+        tx.query(
+            INSERT_BLOCK,
+            &[&name, &number, &scope, &reason, &self.note, &minor, &from, &until, &self.officer],
+        )
+        .await?;
+        StoredResponse::json(StatusCode::CREATED, &BlockView::read(tx, self.account, number).await?)
+    }
+}
+
+/// Lifts a block.
+pub(crate) struct LiftBlock<'a> {
+    pub(crate) account: AccountNumber,
+    pub(crate) block: i32,
+    /// Must match the block's originator.
+    pub(crate) reason: BlockReason,
+    pub(crate) officer: Option<&'a str>,
+}
+
+impl TransactionBody for LiftBlock<'_> {
+    type Output = StoredResponse;
+    async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
+        let (account, _) = lock(tx, self.account).await?;
+        let block = u32::try_from(self.block).unwrap_or_default();
+        account.state().lift(block, self.reason).map_err(|error| state_rejection(&error))?;
+        tx.query(LIFT, &[&self.account.to_string(), &self.block, &self.officer]).await?;
+        StoredResponse::json(StatusCode::CREATED, &BlockView::read(tx, self.account, self.block).await?)
+    }
+}
+
+/// Applies any account state transition except closure.
+pub(crate) struct ChangeAccountState {
+    pub(crate) account: AccountNumber,
+    pub(crate) step: LifecycleTransition,
+}
+
+impl TransactionBody for ChangeAccountState {
+    type Output = StoredResponse;
+    async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
+        let (account, writer) = lock(tx, self.account).await?;
+        let mut state = account.state();
+        if self.step == LifecycleTransition::FallDormant
+            && !state.is_idle(last_activity(tx, self.account).await?, writer.day())
+        {
+            return Err(Failure::rejected(Code::Rejected, "the account had activity within the last year"));
+        }
+        let rest = AccountPosition {
+            balance: Money::new(account.balance_minor, account.currency),
+            has_pending_items: true,
+        };
+        state.transition(self.step, rest, writer.day()).map_err(|error| state_rejection(&error))?;
+        save_state(tx, self.account, &state, writer.day()).await?;
+        StoredResponse::json(StatusCode::CREATED, &AccountStateView::read(tx, self.account).await?)
+    }
+}
+
+async fn last_activity(tx: &Transaction, account: AccountNumber) -> Result<Date, Failure> {
+    let name = account.to_string();
+    let row = match tx.query_opt(LAST_ACTIVITY, &[&name]).await? {
+        Some(row) => row,
+        None => tx.query_one(OPENED, &[&name]).await?,
+    };
+    Ok(row.try_get(0)?)
+}
+
+pub(super) async fn save_state(
+    tx: &Transaction,
+    account: AccountNumber,
+    state: &AccountState,
+    day: Date,
+) -> Result<(), Failure> {
+    let (name, active) = (account.to_string(), state.lifecycle() == Lifecycle::Active);
+    tx.query(SET, &[&name, &state.lifecycle().name()]).await?;
+    tx.query(RESET_ACTIVITY, &[&name, &active.then_some(day)]).await.map(drop)
+}
+
+/// An account block.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct BlockView {
+    /// Block number within the account.
+    block: u32,
+    /// Blocked direction.
+    #[schema(value_type = String)]
+    scope: BlockScope,
+    /// Originator.
+    #[schema(value_type = String)]
+    pub(crate) reason: BlockReason,
+    /// Court order reference or note.
+    pub(crate) note: String,
+    /// Blocked amount.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    amount: Option<Money>,
+    /// First day of validity.
+    #[schema(value_type = String, format = Date)]
+    from: Date,
+    /// Last day of validity.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = Date)]
+    until: Option<Date>,
+    /// The officer who placed the block.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) placed_by: Option<String>,
+    /// Creation time.
+    #[schema(value_type = String, format = DateTime)]
+    placed_at: Timestamp,
+    /// The officer who lifted the block.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) lifted_by: Option<String>,
+    /// When it was lifted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    lifted_at: Option<Timestamp>,
+}
+
+impl BlockView {
+    fn from_row(row: &Row) -> Result<Self, Failure> {
+        let block = block_from_row(row)?;
+        Ok(Self {
+            block: block.id,
+            scope: block.scope,
+            reason: block.reason,
+            note: block.note,
+            amount: block.amount,
+            from: block.from,
+            until: block.until,
+            placed_by: row.try_get("placed_by")?,
+            placed_at: row.try_get("placed_at")?,
+            lifted_by: row.try_get("lifted_by")?,
+            lifted_at: row.try_get("lifted_at")?,
+        })
+    }
+
+    pub(crate) async fn read(tx: &Transaction, account: AccountNumber, block: i32) -> Result<Self, Failure> {
+        Self::from_row(&tx.query_one(BLOCK, &[&account.to_string(), &block]).await?)
+    }
+}
+
+/// An account's state and blocks.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct AccountStateView {
+    /// `pending`, `active`, `dormant`, `closing` or `closed`.
+    #[schema(value_type = String, example = "active")]
+    state: Lifecycle,
+    /// Up to 100 blocks, including past ones, newest first.
+    pub(crate) blocks: Vec<BlockView>,
+    /// Present in the response to a closure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) settled: Option<ClosureSettlement>,
+}
+
+/// The final settlement of a closed account.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct ClosureSettlement {
+    /// Interest since the last settlement.
+    pub(crate) interest: Money,
+    /// Withholding tax.
+    pub(crate) tax: Money,
+    /// The balance that was paid out.
+    pub(crate) paid: Money,
+    /// ID of the payout posting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) posting: Option<Uuid>,
+}
+
+impl AccountStateView {
+    pub(crate) async fn read(tx: &Transaction, account: AccountNumber) -> Result<Self, Failure> {
+        let name = account.to_string();
+        let row = tx.query_opt(STATE, &[&name]).await?.ok_or_else(|| account_not_found(account))?;
+        let blocks = tx.query(BLOCKS, &[&name, &LIST_MAX]).await?;
+        Ok(Self {
+            state: enum_from_text(row.try_get("state")?)?,
+            blocks: blocks.iter().map(BlockView::from_row).collect::<Result<_, _>>()?,
+            settled: None,
+        })
+    }
+}

@@ -1,0 +1,143 @@
+//! Adds product versions, launches, rates and reference tables, and broadcasts them to the other units.
+
+use dujiang_bank_domain::BankCode;
+use dujiang_bank_domain::rules::Rate;
+use dujiang_bank_domain::rules::product::Product;
+use dujiang_bank_domain::rules::product::line::{Audience, Launch};
+use dujiang_sdk::{Failure, StoredResponse, Transaction, TransactionBody};
+use http::StatusCode;
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+use crate::catalog::changes::{
+    CATALOG_MESSAGE, CatalogItem, add_launch, add_rate, add_version, lock_counts, rate_item, table_item,
+};
+use crate::catalog::tables;
+use crate::common::broadcast::PeerUnits;
+use crate::common::business_day::open_day;
+
+/// An added version or launch.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct CatalogAddition {
+    /// Sequence number among the product's versions or launches.
+    number: i32,
+}
+
+pub(crate) struct AddVersion<'a> {
+    pub(crate) code: &'a str,
+    pub(crate) product: &'a Product,
+    pub(crate) peers: PeerUnits,
+}
+
+impl TransactionBody for AddVersion<'_> {
+    type Output = StoredResponse;
+    async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
+        let version = lock_counts(tx, self.code).await?.versions + 1;
+        add_version(tx, self.code, version, self.product).await?;
+        let product = Box::new(self.product.clone());
+        let item = CatalogItem::Version { code: self.code.to_owned(), version, product };
+        self.peers.broadcast(tx, CATALOG_MESSAGE, &item).await?;
+        StoredResponse::json(StatusCode::CREATED, &CatalogAddition { number: version })
+    }
+}
+
+/// Request to launch a product version or end its sale.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct LaunchRequest {
+    /// Version to launch. Omit it to end the sale; existing accounts are unaffected.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    version: Option<u32>,
+    /// Effective date, after the open business day. A product's first launch may take effect on the open day.
+    #[schema(value_type = String, format = Date)]
+    pub(crate) from: Date,
+    /// Eligible members and cohorts. An omitted criterion matches everything.
+    #[serde(default)]
+    #[schema(value_type = Object)]
+    audience: Audience,
+}
+
+pub(crate) struct AddLaunch<'a> {
+    pub(crate) code: &'a str,
+    pub(crate) request: &'a LaunchRequest,
+    pub(crate) peers: PeerUnits,
+}
+
+impl TransactionBody for AddLaunch<'_> {
+    type Output = StoredResponse;
+    async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
+        let counts = lock_counts(tx, self.code).await?;
+        if counts.versions == 0 {
+            return Err(product_not_found(self.code));
+        }
+        let LaunchRequest { version, from, audience } = self.request;
+        let terms = Launch { version: *version, from: *from, audience: audience.clone() };
+        let launch = counts.launches + 1;
+        add_launch(tx, self.code, launch, &terms, open_day(tx).await?).await?;
+        let item = CatalogItem::Launch { code: self.code.to_owned(), launch, terms };
+        self.peers.broadcast(tx, CATALOG_MESSAGE, &item).await?;
+        StoredResponse::json(StatusCode::CREATED, &CatalogAddition { number: launch })
+    }
+}
+
+pub(crate) fn product_not_found(code: &str) -> Failure {
+    Failure::rejected(BankCode::ProductNotFound, format!("product {code} was not found"))
+}
+
+/// An interest rate with its effective date.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RateRequest {
+    /// Effective date, after the open business day and the previous value's date. The first value may take
+    /// effect on the open day.
+    #[schema(value_type = String, format = Date)]
+    pub(crate) from: Date,
+    /// Annual rate.
+    #[schema(value_type = String, example = "0.35%")]
+    pub(crate) rate: Rate,
+}
+
+pub(crate) struct AnnounceRate<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) request: &'a RateRequest,
+    pub(crate) peers: PeerUnits,
+}
+
+impl TransactionBody for AnnounceRate<'_> {
+    type Output = StoredResponse;
+    async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
+        let RateRequest { from, rate } = *self.request;
+        add_rate(tx, self.name, from, rate).await?;
+        self.peers.broadcast(tx, CATALOG_MESSAGE, &rate_item(tx, self.name).await?).await?;
+        StoredResponse::json(StatusCode::CREATED, self.request)
+    }
+}
+
+/// A reference table with its effective date.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct TableRequest {
+    /// Effective date, after the open business day and the previous version's date.
+    #[schema(value_type = String, format = Date)]
+    pub(crate) from: Date,
+    /// The complete table; see docs/concepts/banking/products.md.
+    #[schema(value_type = Object)]
+    pub(crate) table: Value,
+}
+
+pub(crate) struct AnnounceTable<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) request: &'a TableRequest,
+    pub(crate) peers: PeerUnits,
+}
+
+impl TransactionBody for AnnounceTable<'_> {
+    type Output = StoredResponse;
+    async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
+        tables::add(tx, self.name, self.request.from, &self.request.table).await?;
+        self.peers.broadcast(tx, CATALOG_MESSAGE, &table_item(tx, self.name).await?).await?;
+        StoredResponse::json(StatusCode::CREATED, self.request)
+    }
+}

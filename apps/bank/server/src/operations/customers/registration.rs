@@ -1,0 +1,50 @@
+//! Registers and renames customers.
+
+use dujiang_sdk::{Code, Failure, StoredResponse, Transaction, TransactionBody};
+use http::StatusCode;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::operations::members;
+
+/// `xmax` is zero in a row that was inserted, not updated.
+const PUT: &str = "
+    INSERT INTO customers (customer, name, registered_by) VALUES ($1, $2, $3)
+    ON CONFLICT (customer) DO UPDATE SET name = excluded.name
+    WHERE customers.state IS NULL OR customers.name = excluded.name RETURNING xmax = 0";
+
+/// A customer.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct Customer {
+    /// Customer number.
+    pub(crate) customer: String,
+    /// Name.
+    pub(crate) name: String,
+}
+
+pub(crate) struct PutCustomer<'a> {
+    pub(crate) customer: &'a str,
+    pub(crate) name: &'a str,
+    pub(crate) member: Option<&'a str>,
+}
+
+impl TransactionBody for PutCustomer<'_> {
+    type Output = StoredResponse;
+    async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
+        if let Some(member) = self.member {
+            members::require(tx, member).await?;
+        }
+        let rows = tx.query(PUT, &[&self.customer, &self.name, &self.member]).await?;
+        let Some(row) = rows.first() else {
+            let detail =
+                "renaming a customer with a KYC record requires an identity document with the new name";
+            return Err(Failure::rejected(Code::Rejected, detail));
+        };
+        let created: bool = row.try_get(0)?;
+        let status = if created { StatusCode::CREATED } else { StatusCode::OK };
+        StoredResponse::json(
+            status,
+            &Customer { customer: self.customer.to_owned(), name: self.name.to_owned() },
+        )
+    }
+}

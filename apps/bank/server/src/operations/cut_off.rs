@@ -1,0 +1,134 @@
+//! The cut-off, which ends the open business day and opens the next.
+
+use dujiang_bank_domain::BankCode;
+use dujiang_bank_domain::end_of_day::DayError;
+use dujiang_sdk::{Failure, Problem, StoredResponse, Transaction, TransactionBody};
+use http::StatusCode;
+use jiff::SignedDuration;
+use jiff::civil::{Date, DateTime, Time};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::common::business_day::{self, write_open};
+use crate::common::clock::{in_china, now_in_china};
+use crate::common::errors::internal_error;
+
+/// Maximum skew against the database clock. A premature cut-off cannot be undone.
+const CLOCK_SKEW_MAX: SignedDuration = SignedDuration::from_mins(10);
+/// Retry delay after clock skew, which needs an operator.
+const CLOCK_SKEW_RETRY_S: u32 = 60;
+const CLOCK: &str = "SELECT clock_timestamp() AS clock";
+
+fn clocks_agree(one: DateTime, other: DateTime) -> bool {
+    one.duration_since(other).abs() <= CLOCK_SKEW_MAX
+}
+
+/// True if the open day's cut-off time has passed.
+pub(crate) fn is_due(open: Date, cut_off: Time, now: DateTime) -> bool {
+    open.to_datetime(cut_off) <= now
+}
+
+/// Result of a cut-off.
+pub(crate) struct Taken {
+    /// The day now being closed.
+    pub(crate) day: Date,
+    /// The current booking day.
+    pub(crate) open: Date,
+}
+
+/// Performs the cut-off unless the server and database clocks disagree.
+pub(crate) struct CutOff {
+    /// The server's civil time in China.
+    pub(crate) now: DateTime,
+}
+
+impl TransactionBody for CutOff {
+    type Output = Taken;
+    async fn run(&self, tx: &Transaction) -> Result<Taken, Failure> {
+        let row = tx.query_one(CLOCK, &[]).await?;
+        let (now, database_time) = (self.now, in_china(row.try_get("clock")?));
+        if !clocks_agree(now, database_time) {
+            let detail = format!(
+                "clock skew: the server has {now} and the database {database_time}; correct the clocks"
+            );
+            let problem = Problem::new(BankCode::DayRejected, detail);
+            return Err(Failure::Rejected(Problem { retry_after: Some(CLOCK_SKEW_RETRY_S), ..problem }));
+        }
+        let mut record = business_day::lock(tx).await?;
+        let day = record.cut_off(now.date()).map_err(|error| match error {
+            DayError::StillClosing(_) | DayError::Ahead { .. } => {
+                Failure::rejected(BankCode::DayRejected, error.to_string())
+            }
+            error => internal_error(&error),
+        })?;
+        write_open(tx, &record).await?;
+        Ok(Taken { day, open: record.open() })
+    }
+}
+
+/// Result of a cut-off.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct CutOffTaken {
+    /// The day now being closed.
+    #[schema(value_type = String, format = Date)]
+    pub(crate) day: Date,
+    /// The new booking day.
+    #[schema(value_type = String, format = Date)]
+    open: Date,
+}
+
+/// Performs a manual cut-off if `day` is the open day.
+pub(crate) struct TakeCutOff {
+    pub(crate) day: Date,
+}
+
+impl TransactionBody for TakeCutOff {
+    type Output = StoredResponse;
+    async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
+        let open = business_day::lock(tx).await?.open();
+        if open != self.day {
+            let detail = format!("the open day is {open}");
+            return Err(Failure::rejected(BankCode::DayRejected, detail));
+        }
+        let taken = CutOff { now: now_in_china() }.run(tx).await?;
+        StoredResponse::json(StatusCode::CREATED, &CutOffTaken { day: taken.day, open: taken.open })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::civil::{date, time};
+
+    use super::*;
+
+    #[test]
+    fn cut_off_is_due_at_or_after_its_time() {
+        let (open, at) = (date(2026, 3, 20), time(22, 0, 0, 0));
+        let cases = [
+            (date(2026, 3, 20).at(21, 59, 59, 0), false),
+            (date(2026, 3, 20).at(22, 0, 0, 0), true),
+            (date(2026, 3, 27).at(3, 0, 0, 0), true),
+            (date(2026, 3, 19).at(23, 0, 0, 0), false),
+        ];
+        for (now, due) in cases {
+            assert_eq!(is_due(open, at, now), due, "{now}");
+        }
+    }
+
+    #[test]
+    fn tolerates_ten_minutes_of_skew() {
+        let ours = date(2026, 3, 21).at(0, 4, 0, 0);
+        let cases = [
+            (date(2026, 3, 21).at(0, 4, 0, 0), true),
+            (date(2026, 3, 20).at(23, 54, 0, 0), true),
+            (date(2026, 3, 20).at(23, 53, 59, 0), false),
+            (date(2026, 3, 21).at(0, 14, 0, 0), true),
+            (date(2026, 3, 21).at(0, 14, 1, 0), false),
+            (date(2026, 3, 14).at(0, 4, 0, 0), false),
+            (date(2027, 3, 21).at(0, 4, 0, 0), false),
+        ];
+        for (theirs, same) in cases {
+            assert_eq!(clocks_agree(ours, theirs), same, "{theirs}");
+        }
+    }
+}

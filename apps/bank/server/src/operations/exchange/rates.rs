@@ -1,0 +1,151 @@
+//! Exchange rates: written in the unit that owns the currency's name and broadcast to the others.
+
+use dujiang_bank_domain::{BankCode, Currency};
+use dujiang_sdk::{Code, Failure, Message, StoredResponse, Transaction, TransactionBody};
+use http::StatusCode;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use tokio_postgres::Row;
+use utoipa::ToSchema;
+
+use super::price::{Price, PriceError};
+use crate::common::broadcast::PeerUnits;
+
+/// Message kind.
+pub(crate) const EXCHANGE_RATE_MESSAGE: &str = "exchange_rate";
+/// Maximum rates listed.
+const LIST_MAX: i64 = 100;
+
+/// Serializes announcements.
+const LOCK: &str = "SELECT pg_advisory_xact_lock(1684826988, 6)";
+/// The effective time; no row if it is in the past or already taken.
+const BEGINS: &str = "
+    SELECT since FROM (SELECT moment, coalesce($1::timestamptz, moment) AS since
+        FROM (SELECT clock_timestamp() AS moment) AS clock) AS begins
+    WHERE since >= moment AND NOT EXISTS (
+        SELECT FROM exchange_rates WHERE currency = $2 AND exchange_rates.since = begins.since)";
+/// Idempotent.
+const ADD: &str = "
+    INSERT INTO exchange_rates (currency, since, buying, selling) VALUES ($1, $2, $3, $4) ON CONFLICT DO NOTHING";
+const NOW: &str = "
+    SELECT since, buying, selling FROM exchange_rates
+    WHERE currency = $1 AND since <= clock_timestamp() ORDER BY since DESC LIMIT 1";
+const LIST: &str = "
+    SELECT since, buying, selling FROM exchange_rates WHERE currency = $1 ORDER BY since DESC LIMIT $2";
+
+/// Request to announce an exchange rate.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ExchangeRateRequest {
+    /// Effective time, not in the past. Defaults to now. The rate applies until superseded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    from: Option<Timestamp>,
+    /// The bank's buying rate in CNY, with at most 8 decimals.
+    #[schema(value_type = String, example = "7.1234")]
+    buying: Price,
+    /// The bank's selling rate; at least the buying rate.
+    #[schema(value_type = String, example = "7.1534")]
+    selling: Price,
+}
+
+/// An exchange rate.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub(crate) struct ExchangeRate {
+    /// Effective time.
+    #[schema(value_type = String, format = DateTime)]
+    from: Timestamp,
+    /// The bank's buying rate in CNY.
+    #[schema(value_type = String, example = "7.1234")]
+    pub(crate) buying: Price,
+    /// The bank's selling rate in CNY.
+    #[schema(value_type = String, example = "7.1534")]
+    pub(crate) selling: Price,
+}
+
+/// The replication message.
+#[derive(Debug, Serialize, Deserialize)]
+struct RateMessage {
+    currency: Currency,
+    #[serde(flatten)]
+    rate: ExchangeRate,
+}
+
+/// Parses a stored price.
+pub(crate) fn price(text: Option<&str>) -> Result<Option<Price>, Failure> {
+    let price = text.map(str::parse).transpose();
+    price.map_err(|error: PriceError| Failure::internal(format!("malformed stored price: {error}")))
+}
+
+impl ExchangeRate {
+    fn from_row(row: &Row) -> Result<Self, Failure> {
+        let price = |column| {
+            price(row.try_get(column)?)?.ok_or_else(|| Failure::internal("a rate of exchange has no price"))
+        };
+        Ok(Self { from: row.try_get("since")?, buying: price("buying")?, selling: price("selling")? })
+    }
+}
+
+/// The rate in force; none for yuan.
+pub(crate) async fn current(tx: &Transaction, currency: Currency) -> Result<Option<ExchangeRate>, Failure> {
+    if currency == Currency::CNY {
+        return Ok(None);
+    }
+    let row = tx.query_opt(NOW, &[&currency.code()]).await?;
+    let missing = || Failure::rejected(BankCode::RateUnknown, format!("no rate of {currency} is in force"));
+    ExchangeRate::from_row(&row.ok_or_else(missing)?).map(Some)
+}
+
+/// The latest rates of a currency, including future ones, newest first.
+pub(crate) async fn list(tx: &Transaction, currency: Currency) -> Result<Vec<ExchangeRate>, Failure> {
+    tx.query(LIST, &[&currency.code(), &LIST_MAX]).await?.iter().map(ExchangeRate::from_row).collect()
+}
+
+/// Parses a lowercase foreign currency code from the path.
+pub(crate) fn currency(name: &str) -> Result<Currency, Failure> {
+    let known = name.to_ascii_uppercase().parse().ok().filter(|currency| *currency != Currency::CNY);
+    let named = known.filter(|_| name.bytes().all(|byte| byte.is_ascii_lowercase()));
+    let detail = "the name must be a lowercase currency code other than cny, such as usd";
+    named.ok_or_else(|| Failure::rejected(BankCode::CurrencyUnknown, detail))
+}
+
+/// Stores and broadcasts an exchange rate.
+pub(crate) struct AnnounceExchangeRate<'a> {
+    pub(crate) name: &'a str,
+    pub(crate) request: &'a ExchangeRateRequest,
+    pub(crate) peers: PeerUnits,
+}
+
+impl TransactionBody for AnnounceExchangeRate<'_> {
+    type Output = StoredResponse;
+    async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
+        let (currency, ExchangeRateRequest { from, buying, selling }) = (currency(self.name)?, self.request);
+        if buying > selling {
+            let detail = "the selling rate must not be below the buying rate";
+            return Err(Failure::rejected(BankCode::AmountInvalid, detail));
+        }
+        // Clamp to the range that PostgreSQL can represent.
+        let from = from.map(|from| from.max(Timestamp::UNIX_EPOCH));
+        tx.query(LOCK, &[]).await?;
+        let row = tx.query_opt(BEGINS, &[&from, &currency.code()]).await?;
+        let detail = "from must not be in the past or equal to the time of another rate of the currency";
+        let row = row.ok_or_else(|| Failure::rejected(BankCode::RateUnknown, detail))?;
+        let rate = ExchangeRate { from: row.try_get("since")?, buying: *buying, selling: *selling };
+        add(tx, currency, rate).await?;
+        self.peers.broadcast(tx, EXCHANGE_RATE_MESSAGE, &RateMessage { currency, rate }).await?;
+        StoredResponse::json(StatusCode::CREATED, &rate)
+    }
+}
+
+async fn add(tx: &Transaction, currency: Currency, rate: ExchangeRate) -> Result<(), Failure> {
+    let (buying, selling) = (rate.buying.to_string(), rate.selling.to_string());
+    tx.query(ADD, &[&currency.code(), &rate.from, &buying, &selling]).await.map(drop)
+}
+
+/// Applies a rate from another unit. Arrival order is irrelevant.
+pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), Failure> {
+    // An unknown payload is retried, not rejected: an instance of a newer release may understand it.
+    let update: RateMessage = serde_json::from_value(message.payload.clone())
+        .map_err(|error| Failure::not_executed(Code::UnitUnavailable, error.to_string()))?;
+    add(tx, update.currency, update.rate).await
+}

@@ -1,0 +1,14 @@
+//! Business operations, each a transaction body. Their callers handle authorization and approval.
+
+pub(crate) mod accounts;
+pub(crate) mod catalog;
+pub(crate) mod customers;
+pub(crate) mod cut_off;
+pub(crate) mod exchange;
+pub(crate) mod lending;
+pub(crate) mod members;
+pub(crate) mod payments;
+pub(crate) mod staff;
+pub(crate) mod time_deposits;
+pub(crate) mod vouchers;
+pub(crate) mod year_end;

@@ -1,0 +1,96 @@
+//! Reverses cash movements and transfers.
+
+use dujiang_bank_domain::parties::state::AccountAction;
+use dujiang_bank_domain::{AccountNumber, BankCode, Money};
+use dujiang_sdk::{Failure, StoredResponse, Transaction, TransactionBody};
+use uuid::Uuid;
+
+use super::recalls;
+use crate::common::rows::{currency_of, parse_account_number};
+use crate::engine::instruction::Receipt;
+use crate::ledger::internal_accounts::CASH;
+use crate::ledger::locking::LockedAccounts;
+use crate::ledger::posting::{PostingKind, PostingState};
+use crate::ledger::writer::{Leg, NewPosting};
+use crate::policy::principal::Principal;
+
+/// Lock order: postings before accounts.
+const LOCK: &str = "
+    SELECT kind, state, account, to_account, amount_minor, currency, value_day FROM postings
+    WHERE posting = $1 AND EXISTS (SELECT FROM entries WHERE entry BETWEEN first_entry AND last_entry
+        AND entries.booking_day = postings.booking_day AND entries.posting = $1 AND entries.account = $2)
+    FOR NO KEY UPDATE";
+pub(crate) const MARK_REVERSED: &str = "UPDATE postings SET state = 'reversed' WHERE posting = $1";
+
+pub(crate) fn posting_not_found(posting: Uuid) -> Failure {
+    Failure::rejected(BankCode::PostingNotFound, format!("the account has no posting {posting}"))
+}
+
+pub(crate) struct ReversePosting<'a> {
+    pub(crate) account: AccountNumber,
+    pub(crate) posting: Uuid,
+    pub(crate) text: &'a str,
+    pub(crate) key: &'a str,
+    pub(crate) principal: &'a Principal,
+}
+
+impl TransactionBody for ReversePosting<'_> {
+    type Output = StoredResponse;
+    async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
+        let row = tx.query_opt(LOCK, &[&self.posting, &self.account.to_string()]).await?;
+        let row = row.ok_or_else(|| posting_not_found(self.posting))?;
+        let kind = PostingKind::parse(row.try_get("kind")?)?;
+        match PostingState::parse(row.try_get("state")?)? {
+            PostingState::Completed => {}
+            state => {
+                return Err(Failure::rejected(BankCode::NotReversible, format!("the posting is {state}")));
+            }
+        }
+        let amount = Money::new(row.try_get("amount_minor")?, currency_of(&row)?);
+        let payer = parse_account_number(row.try_get("account")?)?;
+        let payee: Option<&str> = row.try_get("to_account")?;
+        let payee = payee.map(parse_account_number).transpose()?;
+        let numbers: Vec<AccountNumber> = std::iter::once(payer).chain(payee).collect();
+        let (mut accounts, mut writer) = match (kind, payee) {
+            (PostingKind::Deposit | PostingKind::Withdrawal | PostingKind::Transfer, _) => {
+                LockedAccounts::lock(tx, &numbers, 2).await?
+            }
+            (PostingKind::TransferOut, Some(payee)) => {
+                // Recall only if the payer can receive the refund.
+                let (mut accounts, _) = LockedAccounts::lock(tx, &[payer], 0).await?;
+                let back =
+                    accounts.get(payer).and_then(|account| account.blocked_minor(AccountAction::ReversalIn));
+                back.map_err(Failure::Rejected)?;
+                let asked =
+                    recalls::request_recall(tx, self.principal, self.posting, payee, self.text, self.key)
+                        .await?;
+                return StoredResponse::json(asked.status(), &asked);
+            }
+            _ => {
+                let detail = format!("a {kind} cannot be reversed; only cash movements and transfers can");
+                return Err(Failure::rejected(BankCode::NotReversible, detail));
+            }
+        };
+        let debit = if kind == PostingKind::Withdrawal {
+            Leg::internal(CASH, Money::new(-amount.minor, amount.currency))
+        } else {
+            let credited = accounts.get(payee.unwrap_or(payer));
+            credited.and_then(|account| account.reverse_out(amount.minor)).map_err(Failure::Rejected)?
+        };
+        let credit = if kind == PostingKind::Deposit {
+            Leg::internal(CASH, amount)
+        } else {
+            accounts.get(payer).map_err(Failure::Rejected)?.reverse_in(amount.minor)?
+        };
+        let legs = vec![debit, credit];
+        let own = self.account.to_string();
+        let draft = NewPosting::new(Uuid::now_v7(), PostingKind::Reversal, &own, amount, self.text);
+        let (key, reverses) = (Some(self.key.to_owned()), Some(self.posting));
+        // The original value date also undoes the effect on interest.
+        let value_day = Some(row.try_get("value_day")?);
+        let receipt = Receipt::of(&draft);
+        writer.post(tx, vec![NewPosting { key, reverses, value_day, legs, ..draft }]).await?;
+        tx.query(MARK_REVERSED, &[&self.posting]).await?;
+        StoredResponse::json(receipt.status(), &receipt)
+    }
+}

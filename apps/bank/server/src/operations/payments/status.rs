@@ -1,0 +1,92 @@
+//! Maps instruction results to ISO 20022 payment statuses and reason codes.
+
+use dujiang_bank_domain::BankCode;
+use dujiang_bank_domain::messages::status::{Outcome, Reason, Status};
+use dujiang_sdk::{Code, Problem};
+
+use crate::engine::instruction::InstructionResult;
+use crate::ledger::posting::PostingState;
+
+/// The status to report for a result.
+pub(crate) fn payment_status(response: Result<InstructionResult, Problem>) -> Outcome {
+    match response {
+        Ok(InstructionResult { outcome: Ok(receipt), .. }) => {
+            let done = receipt.state == PostingState::Completed;
+            let status = if done { Status::Settled } else { Status::InProcess };
+            // Without hyphens, to fit ISO 20022's 35 characters.
+            let reference = Some(receipt.posting.simple().to_string());
+            Outcome { reference, ..Outcome::plain(status) }
+        }
+        Err(problem) if is_undecided(&problem) => {
+            let detail = format!("{problem}; resend the same file to get the final status");
+            Outcome { reasons: vec![Reason::new("NARR", &detail)], ..Outcome::plain(Status::Pending) }
+        }
+        Ok(InstructionResult { outcome: Err(problem), .. }) | Err(problem) => rejected(&problem),
+    }
+}
+
+/// The status of a transfer that waits for a second officer; `path` locates the pending order.
+pub(crate) fn awaiting_approval(path: &str) -> Outcome {
+    let reasons = vec![Reason::new("NARR", &format!("awaiting approval: {path}"))];
+    Outcome { reasons, ..Outcome::plain(Status::Pending) }
+}
+
+/// True if the instruction may still execute: its outcome is unknown or the failure is retryable.
+fn is_undecided(problem: &Problem) -> bool {
+    let unknown = [Code::OutcomeUnknown, Code::IdempotencyInProgress, Code::Internal];
+    problem.is_not_executed() || problem.platform_code().is_some_and(|code| unknown.contains(&code))
+}
+
+fn rejected(problem: &Problem) -> Outcome {
+    let detail = if problem.detail.is_empty() { &*problem.title } else { &problem.detail };
+    Outcome { reasons: vec![Reason::new(reason(problem), detail)], ..Outcome::plain(Status::Rejected) }
+}
+
+/// The `ExternalStatusReason1Code` of a rejection; `NARR` refers to the narrative.
+fn reason(problem: &Problem) -> &'static str {
+    match BankCode::parse(&problem.code) {
+        Some(BankCode::AccountNumberInvalid | BankCode::AccountNotFound) => "AC01",
+        Some(BankCode::AccountBlocked) => "AC06",
+        Some(BankCode::AmountInvalid) => "AM12",
+        Some(BankCode::CurrencyMismatch | BankCode::CurrencyUnknown) => "AM11",
+        Some(BankCode::InsufficientFunds) => "AM04",
+        None if problem.code == Code::Forbidden => "AG01",
+        None if problem.code == Code::IdempotencyKeyReused => "AM05",
+        _ => "NARR",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use uuid::Uuid;
+
+    use super::*;
+    use crate::engine::instruction::Receipt;
+    use crate::ledger::posting::PostingKind;
+
+    #[test]
+    fn reports_only_certain_outcomes_as_final() {
+        let posted = |state| {
+            let receipt = Receipt { posting: Uuid::nil(), kind: PostingKind::Transfer, state };
+            payment_status(Ok(InstructionResult { outcome: Ok(receipt), replayed: false }))
+        };
+        assert_eq!(posted(PostingState::Completed).status, Status::Settled);
+        assert_eq!(posted(PostingState::InTransit).status, Status::InProcess);
+        let recorded = InstructionResult {
+            outcome: Err(Problem::new(BankCode::InsufficientFunds, "x")),
+            replayed: true,
+        };
+        assert_eq!(payment_status(Ok(recorded)).status, Status::Rejected);
+        let cases = [
+            (Problem::new(Code::UnitMoved, ""), Status::Pending),
+            (Problem::new(Code::Overloaded, ""), Status::Pending),
+            (Problem::new(Code::OutcomeUnknown, ""), Status::Pending),
+            (Problem::new(Code::Internal, ""), Status::Pending),
+            (Problem::new(BankCode::AccountInOtherUnit, ""), Status::Rejected),
+            (Problem::new(Code::IdempotencyKeyReused, ""), Status::Rejected),
+        ];
+        for (problem, status) in cases {
+            assert_eq!(payment_status(Err(problem.clone())).status, status, "{problem}");
+        }
+    }
+}

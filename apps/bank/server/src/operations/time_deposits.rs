@@ -1,0 +1,341 @@
+//! Operations on fixed-term and notice deposits: opening, withdrawal and notice.
+
+use dujiang_bank_domain::end_of_day::time_deposits::{Holding, rate_of_term};
+use dujiang_bank_domain::general_ledger::{BookingEntity, Event, ProductClass};
+use dujiang_bank_domain::rules::fixed_term::FixedDeposit;
+use dujiang_bank_domain::rules::notice::{Notice, NoticeDeposit};
+use dujiang_bank_domain::rules::product::{Product, ProductKind};
+use dujiang_bank_domain::rules::withdrawal::{InterestSegment, RateReason};
+use dujiang_bank_domain::{AccountNumber, BankCode, Money};
+use dujiang_sdk::{Code, Failure, StoredResponse, Transaction, TransactionBody};
+use http::StatusCode;
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+use uuid::Uuid;
+
+use crate::catalog::products::Catalog;
+use crate::common::business_day::open_day;
+use crate::common::chart::{accounting_rules, booking_entity, entry_gl_key, product_class};
+use crate::common::errors::internal_error;
+use crate::common::input::Amount;
+use crate::ledger::locking::LockedAccounts;
+use crate::ledger::posting::PostingKind;
+use crate::ledger::usage::read_conditions;
+use crate::ledger::writer::{Leg, NewPosting};
+use crate::operations::accounts::linked::ParentAccount;
+use crate::subledgers::time_deposits::{CurrentContract, insert_contracts, rule_failure};
+
+/// A time deposit.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct TimeDepositView {
+    /// Account number.
+    pub(crate) account: String,
+    /// The funding and payout account.
+    pub(crate) paid_to: String,
+    /// Principal.
+    principal: Money,
+    /// Start of the current term.
+    #[schema(value_type = String, format = Date)]
+    opened: Date,
+    /// The term.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    term: Option<TermView>,
+    /// The pending withdrawal notice.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    notice: Option<NoticeView>,
+}
+
+/// The current fixed term.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct TermView {
+    /// Term in months.
+    months: u16,
+    /// Annual rate.
+    rate: String,
+    /// Maturity date, which earns no interest in this term.
+    #[schema(value_type = String, format = Date)]
+    matures: Date,
+    /// Whether the deposit rolls over.
+    renews: bool,
+}
+
+/// A withdrawal notice.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NoticeView {
+    /// Amount to withdraw.
+    pub(crate) amount: Amount,
+    /// Withdrawal date.
+    #[schema(value_type = String, format = Date)]
+    pub(crate) on: Date,
+}
+
+fn reject<T>(code: impl dujiang_api::ErrorCode, detail: impl Into<String>) -> Result<T, Failure> {
+    Err(Failure::rejected(code, detail))
+}
+
+impl TimeDepositView {
+    pub(crate) fn of(
+        account: AccountNumber,
+        paid_to: AccountNumber,
+        contract: &Holding,
+    ) -> Result<Self, Failure> {
+        let (opened, term, notice) = match contract {
+            Holding::FixedTerm { deposit, renews } => {
+                let matures = deposit.maturity().map_err(|error| internal_error(&error))?;
+                let (months, rate) = (deposit.months, deposit.rate.to_string());
+                (deposit.opened, Some(TermView { months, rate, matures, renews: *renews }), None)
+            }
+            Holding::Notice { deposit, notice } => (deposit.opened, None, *notice),
+        };
+        let principal = contract.principal();
+        let notice = notice.map(|notice| NoticeView {
+            amount: Amount { minor: notice.minor.into(), currency: principal.currency.code().to_owned() },
+            on: notice.withdraws,
+        });
+        let (account, paid_to) = (account.to_string(), paid_to.to_string());
+        Ok(Self { account, paid_to, principal, opened, term, notice })
+    }
+}
+
+/// Opens a time deposit funded from a current account.
+pub(crate) struct OpenTimeDeposit<'a> {
+    pub(crate) from: AccountNumber,
+    pub(crate) product: &'a str,
+    pub(crate) amount: Money,
+    pub(crate) months: Option<u16>,
+    pub(crate) renews: Option<bool>,
+}
+
+impl TransactionBody for OpenTimeDeposit<'_> {
+    type Output = StoredResponse;
+    async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
+        let origin = ParentAccount::read(tx, self.from, self.amount.currency).await?;
+        let day = open_day(tx).await?;
+        let catalog = Catalog::read(tx).await?;
+        let (version, product) = origin.offered(&catalog, self.product, day)?;
+        let contract = self.contract(product, &catalog, day)?;
+        let account = origin.open(tx, self.product, version, 0).await?;
+        self.fund(tx, account, &origin).await?;
+        insert_contracts(tx, day, &[(account, self.from, contract.clone())]).await?;
+        StoredResponse::json(StatusCode::CREATED, &TimeDepositView::of(account, self.from, &contract)?)
+    }
+}
+
+impl OpenTimeDeposit<'_> {
+    /// Builds the contract at the day's rate.
+    pub(crate) fn contract(
+        &self,
+        product: &Product,
+        catalog: &Catalog,
+        day: Date,
+    ) -> Result<Holding, Failure> {
+        let principal = self.amount;
+        let limits = &product.limits;
+        let is_valid = product.currency == principal.currency
+            && limits.balance_min_minor.is_none_or(|min| principal.minor >= min)
+            && limits.balance_max_minor.is_none_or(|max| principal.minor <= max);
+        match (&product.kind, self.months) {
+            (
+                ProductKind::FixedTerm { months: offered, rates, count, renews, business_days, .. },
+                Some(months),
+            ) if is_valid && offered.contains(&months) => {
+                let rate = rate_of_term(rates, months, day, &catalog.rates)
+                    .map_err(|error| Failure::rejected(BankCode::RateUnknown, error.to_string()))?;
+                let deposit =
+                    FixedDeposit { principal, opened: day, months, rate, count: *count, ends: None };
+                let deposit = deposit
+                    .adjust_maturity(*business_days, catalog.tables.holidays(day)?)
+                    .map_err(|error| internal_error(&error))?;
+                Ok(Holding::FixedTerm { deposit, renews: self.renews.unwrap_or(*renews) })
+            }
+            (ProductKind::NoticeDeposit { notice, .. }, None)
+                if is_valid && self.renews.is_none() && principal.minor >= notice.opening_min_minor =>
+            {
+                let deposit = NoticeDeposit { principal, opened: day, lapsed: Vec::new() };
+                Ok(Holding::Notice { deposit, notice: None })
+            }
+            _ => reject(
+                BankCode::ProductNotOffered,
+                "the type, term, currency or amount is outside the product's terms",
+            ),
+        }
+    }
+
+    async fn fund(
+        &self,
+        tx: &Transaction,
+        account: AccountNumber,
+        origin: &ParentAccount,
+    ) -> Result<(), Failure> {
+        let (at, own) = (booking_entity(&origin.member, &origin.branch)?, product_class(&origin.product));
+        let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[self.from, account], 2).await?;
+        read_conditions(tx, &mut accounts, &mut writer, 0).await?;
+        writer.post(tx, vec![self.funding_posting(account, (&at, &own), &mut accounts)?]).await
+    }
+
+    /// The posting that funds the deposit from a current account of the given branch and class.
+    pub(crate) fn funding_posting(
+        &self,
+        account: AccountNumber,
+        (at, own): (&BookingEntity, &ProductClass),
+        accounts: &mut LockedAccounts,
+    ) -> Result<NewPosting, Failure> {
+        let other = product_class(self.product);
+        let sides = accounting_rules()?.mapping.entries(Event::Transfer, at, own, Some(&other), self.amount);
+        let [debit, credit] = sides.map_err(|error| internal_error(&error))?;
+        let minor = self.amount.minor;
+        let out = accounts
+            .get(self.from)
+            .and_then(|from| from.debit_to_time_deposit(minor))
+            .map_err(Failure::Rejected)?;
+        // The deposit account is blocked for customer credits.
+        let into = accounts.get(account).map_err(Failure::Rejected)?.force_credit(minor)?;
+        let legs = vec![
+            Leg { gl: Some(entry_gl_key(&debit)), ..out },
+            Leg { gl: Some(entry_gl_key(&credit)), ..into },
+        ];
+        let text = format!("time deposit {account}");
+        let (from, to_account) = (self.from.to_string(), Some(account.to_string()));
+        let head = NewPosting::new(Uuid::now_v7(), PostingKind::TimeDeposit, &from, self.amount, &text);
+        Ok(NewPosting { to_account, legs, ..head })
+    }
+}
+
+/// A completed withdrawal.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct WithdrawalReceipt {
+    /// Principal that was paid into the current account.
+    principal: Money,
+    /// Interest that was paid with it.
+    interest: Money,
+    /// Withholding tax.
+    tax: Money,
+    /// Remaining principal.
+    remaining: Money,
+    /// Breakdown of the interest.
+    parts: Vec<InterestPeriod>,
+}
+
+/// One component of the interest calculation.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct InterestPeriod {
+    /// `agreed`, `early`, `no_notice`, ...
+    #[schema(value_type = String)]
+    reason: RateReason,
+    /// The amount, in minor units.
+    minor: i64,
+    /// The yearly rate.
+    rate: String,
+    /// First day.
+    #[schema(value_type = String, format = Date)]
+    from: Date,
+    /// First day that is not counted.
+    #[schema(value_type = String, format = Date)]
+    to: Date,
+    /// Days of interest, of which 360 make a year.
+    days: i32,
+}
+
+impl InterestPeriod {
+    fn of(part: &InterestSegment) -> Self {
+        let InterestSegment { reason, minor, rate, from, to, days, .. } = part;
+        Self { reason: *reason, minor: *minor, rate: rate.to_string(), from: *from, to: *to, days: *days }
+    }
+}
+
+pub(crate) struct WithdrawTimeDeposit {
+    pub(crate) account: AccountNumber,
+    pub(crate) amount: Option<Money>,
+}
+
+impl TransactionBody for WithdrawTimeDeposit {
+    type Output = StoredResponse;
+    async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
+        let catalog = Catalog::read(tx).await?;
+        let opened = CurrentContract::lock(tx, self.account, &catalog).await?;
+        let principal = opened.deposit.holding.principal();
+        let amount = self.amount.unwrap_or(principal);
+        if amount.currency != principal.currency {
+            return reject(
+                BankCode::CurrencyMismatch,
+                format!("{} is denominated in {}", self.account, principal.currency),
+            );
+        }
+        if let ProductKind::FixedTerm { partial_withdrawal: false, .. } = opened.deposit.kind
+            && amount != principal
+        {
+            return reject(Code::Rejected, "the product does not allow partial withdrawal before maturity");
+        }
+        let withdrawal = opened
+            .deposit
+            .withdraw(amount.minor, opened.day, &catalog.rates, accounting_rules()?)
+            .map_err(rule_failure)?;
+        let text = format!("withdrawal from {}", self.account);
+        opened.change(tx, withdrawal.remaining.as_ref(), &withdrawal.postings, &text).await?;
+        let money = |minor| Money::new(minor, principal.currency);
+        let withdrawn = WithdrawalReceipt {
+            principal: amount,
+            interest: money(withdrawal.interest_minor),
+            tax: money(withdrawal.tax_minor),
+            remaining: money(principal.minor - amount.minor),
+            parts: withdrawal.earned.parts.iter().map(InterestPeriod::of).collect(),
+        };
+        StoredResponse::json(StatusCode::CREATED, &withdrawn)
+    }
+}
+
+/// Gives or cancels a withdrawal notice.
+pub(crate) struct SetNotice {
+    pub(crate) account: AccountNumber,
+    /// `None` cancels the pending notice.
+    pub(crate) notice: Option<(Money, Date)>,
+}
+
+impl TransactionBody for SetNotice {
+    type Output = StoredResponse;
+    async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
+        let catalog = Catalog::read(tx).await?;
+        let opened = CurrentContract::lock(tx, self.account, &catalog).await?;
+        let (Holding::Notice { deposit, notice }, ProductKind::NoticeDeposit { notice: terms, .. }) =
+            (&opened.deposit.holding, opened.deposit.kind)
+        else {
+            return reject(Code::Rejected, "notice applies only to notice deposits");
+        };
+        let mut deposit = deposit.clone();
+        let notice = match (self.notice, notice) {
+            (Some(_), Some(pending)) => {
+                return reject(
+                    Code::Rejected,
+                    format!("a notice for {} is pending; cancel it first", pending.withdraws),
+                );
+            }
+            (None, None) => return reject(Code::Rejected, "there is no notice to cancel"),
+            (None, Some(notice)) => {
+                deposit.lapsed.push(*notice);
+                None
+            }
+            (Some((amount, on)), None) => {
+                let days = (on - opened.day).get_days();
+                let is_valid = amount.currency == deposit.principal.currency
+                    && (terms.withdrawal_min_minor..=deposit.principal.minor).contains(&amount.minor)
+                    && days >= i32::from(terms.notice_days);
+                if !is_valid {
+                    let detail = format!(
+                        "notice requires at least {} days and an amount between {} minor units and the balance",
+                        terms.notice_days, terms.withdrawal_min_minor
+                    );
+                    return reject(Code::Rejected, detail);
+                }
+                let left = terms.check_remainder(deposit.principal.minor - amount.minor);
+                left.map_err(|error| Failure::rejected(Code::Rejected, error.to_string()))?;
+                Some(Notice { given: opened.day, withdraws: on, minor: amount.minor })
+            }
+        };
+        let contract = Holding::Notice { deposit, notice };
+        opened.amend(tx, &contract).await?;
+        let view = TimeDepositView::of(self.account, opened.deposit.paid_to.account, &contract)?;
+        StoredResponse::json(StatusCode::CREATED, &view)
+    }
+}

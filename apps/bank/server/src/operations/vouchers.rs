@@ -1,0 +1,290 @@
+//! Vouchers: manual journal entries between general ledger accounts, such as rent or paid-in capital.
+//!
+//! A member's vouchers are stored in the unit that owns its name; a branch's ledger is the sum over all
+//! units.
+
+use dujiang_bank_domain::general_ledger::voucher::{self, VoucherError};
+use dujiang_bank_domain::general_ledger::{BookingEntity, Code as LedgerCode, Entry, Side};
+use dujiang_bank_domain::{BankCode, Money};
+use dujiang_sdk::{Code, Failure, StoredResponse, Transaction, TransactionBody};
+use jiff::Timestamp;
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+use tokio_postgres::Row;
+use utoipa::ToSchema;
+use uuid::Uuid;
+
+use super::members;
+use crate::common::chart::{accounting_rules, booking_entity, parse_gl_key};
+use crate::common::input::{self, AMOUNT_MINOR_MAX, Amount};
+use crate::common::rows::{created_at, currency_of};
+use crate::engine::instruction::Receipt;
+use crate::engine::value_date::require_in_window;
+use crate::ledger::internal_accounts::BANK;
+use crate::ledger::locking::LockedAccounts;
+use crate::ledger::posting::{PostingKind, PostingState};
+use crate::ledger::writer::{NewPosting, gl_leg};
+use crate::operations::payments::reversals::MARK_REVERSED;
+
+macro_rules! vouchers {
+    ($after:literal) => {
+        concat!(
+            "SELECT posting, state, amount_minor, currency, text, booking_day, value_day,
+                (SELECT posting FROM postings AS later WHERE later.reverses = postings.posting) AS reversed_by,
+                (extract(epoch FROM created_at) * 1000000)::bigint AS created_us
+            FROM postings WHERE posting = $1 AND kind = 'voucher'",
+            $after
+        )
+    };
+}
+
+pub(crate) const FIND: &str = vouchers!("");
+const LOCK: &str = vouchers!(" FOR NO KEY UPDATE");
+const ENTRIES: &str = "
+    SELECT gl, entries.amount_minor, entries.currency FROM postings JOIN entries
+        ON entry BETWEEN first_entry AND last_entry AND entries.booking_day = postings.booking_day
+            AND entries.posting = postings.posting
+    WHERE postings.posting = $1 ORDER BY entry";
+
+/// Debit or credit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "snake_case")]
+pub(crate) enum VoucherSide {
+    Debit,
+    Credit,
+}
+
+/// An entry of a voucher.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct VoucherEntry {
+    /// Explicit GL key.
+    #[schema(example = "660101", pattern = "^[1-9][0-9]{5}$")]
+    code: String,
+    /// Debit or credit.
+    side: VoucherSide,
+    /// Amount.
+    amount: Amount,
+}
+
+/// Request to post a voucher.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct VoucherRequest {
+    /// Branch: 1 to 32 of a-z, 0-9 and '-'. `0000` is the member's head office.
+    #[schema(example = "0001", pattern = "^[a-z0-9]{1,32}$")]
+    branch: String,
+    /// Narrative, 1 to 140 characters.
+    #[schema(min_length = 1, max_length = 140, example = "rent of March")]
+    pub(crate) text: String,
+    /// Value date, at most 92 days before the booking day, which is the default.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = Date)]
+    value_day: Option<Date>,
+    /// 2 to 100 balanced entries in one currency.
+    #[schema(min_items = 2, max_items = 100)]
+    entries: Vec<VoucherEntry>,
+}
+
+/// A voucher.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct VoucherView {
+    /// Id, kind and state.
+    #[serde(flatten)]
+    receipt: Receipt,
+    /// Parses a stored member and branch.
+    pub(crate) member: String,
+    /// Servicing branch.
+    branch: String,
+    /// Narrative.
+    pub(crate) text: String,
+    /// The sum of its debits.
+    amount: Money,
+    /// Booking date.
+    #[schema(value_type = String, format = Date)]
+    booking_day: Date,
+    /// Value date.
+    #[schema(value_type = String, format = Date)]
+    value_day: Date,
+    /// Creation time.
+    #[schema(value_type = String, format = DateTime)]
+    created_at: Timestamp,
+    /// The posting that reverses this one.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    reversed_by: Option<Uuid>,
+    /// Entries in posting order.
+    entries: Vec<BookedEntry>,
+}
+
+/// A posted voucher entry.
+#[derive(Debug, Serialize, ToSchema)]
+pub(crate) struct BookedEntry {
+    /// Explicit GL key.
+    code: String,
+    /// Account name.
+    name: String,
+    /// Debit or credit.
+    side: VoucherSide,
+    /// Amount.
+    amount: Money,
+}
+
+impl VoucherRequest {
+    /// Validates the voucher and returns its entries and total debits.
+    pub(crate) fn check(&self, member: &str) -> Result<(Vec<Entry>, Money), Failure> {
+        input::text(&self.text).map_err(Failure::Rejected)?;
+        if self.text.trim().is_empty() {
+            return Err(Failure::rejected(Code::RequestInvalid, "text must not be empty"));
+        }
+        let malformed =
+            |_| Failure::rejected(Code::RequestInvalid, "branch must have 1 to 32 of a-z, 0-9 and '-'");
+        let place = booking_entity(member, &self.branch).map_err(malformed)?;
+        let entries = self.entries.iter().map(|entry| entry.read(&place)).collect::<Result<Vec<_>, _>>()?;
+        let total =
+            voucher::total(accounting_rules()?.chart, &entries).map_err(|error| invalid_voucher(&error))?;
+        // The same maximum as for any other posting.
+        if total.minor > AMOUNT_MINOR_MAX {
+            return Err(invalid_voucher(&VoucherError::TooLarge));
+        }
+        Ok((entries, total))
+    }
+
+    /// Total debits, to which officer limits apply.
+    pub(crate) fn total(&self, member: &str) -> Result<Money, Failure> {
+        self.check(member).map(|(_, total)| total)
+    }
+}
+
+impl VoucherEntry {
+    fn read(&self, place: &BookingEntity) -> Result<Entry, Failure> {
+        let code = LedgerCode::parse(&self.code);
+        let code = code.map_err(|error| Failure::rejected(Code::RequestInvalid, error.to_string()))?;
+        let side = match self.side {
+            VoucherSide::Debit => Side::Debit,
+            VoucherSide::Credit => Side::Credit,
+        };
+        let amount = self.amount.check().map_err(Failure::Rejected)?;
+        Ok(Entry { entity: place.clone(), code, side, amount })
+    }
+}
+
+fn invalid_voucher(error: &VoucherError) -> Failure {
+    let detail = error.to_string();
+    match error {
+        VoucherError::Count | VoucherError::Code(_) => Failure::rejected(Code::RequestInvalid, detail),
+        VoucherError::Amount | VoucherError::TooLarge | VoucherError::Unbalanced(_) => {
+            Failure::rejected(BankCode::AmountInvalid, detail)
+        }
+        VoucherError::Currencies(..) => Failure::rejected(BankCode::CurrencyMismatch, detail),
+        VoucherError::ControlAccount { .. } => Failure::rejected(Code::Rejected, detail),
+    }
+}
+
+/// Books a voucher.
+pub(crate) struct PostVoucher<'a> {
+    pub(crate) member: &'a str,
+    pub(crate) voucher: &'a VoucherRequest,
+    pub(crate) key: &'a str,
+}
+
+impl TransactionBody for PostVoucher<'_> {
+    type Output = StoredResponse;
+    async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
+        members::require(tx, self.member).await?;
+        let (entries, total) = self.voucher.check(self.member)?;
+        let (_, mut writer) = LockedAccounts::lock(tx, &[], entries.len()).await?;
+        let value_day = self.voucher.value_day;
+        if let Some(day) = value_day {
+            require_in_window(day, writer.day())?;
+        }
+        let draft = NewPosting::new(Uuid::now_v7(), PostingKind::Voucher, BANK, total, &self.voucher.text);
+        let (key, receipt) = (Some(self.key.to_owned()), Receipt::of(&draft));
+        let legs = entries.iter().map(gl_leg).collect();
+        writer.post(tx, vec![NewPosting { key, value_day, legs, ..draft }]).await?;
+        StoredResponse::json(receipt.status(), &receipt)
+    }
+}
+
+/// Posts a voucher's entries with debit and credit swapped.
+pub(crate) struct ReverseVoucher<'a> {
+    pub(crate) member: &'a str,
+    pub(crate) posting: Uuid,
+    pub(crate) text: &'a str,
+    pub(crate) key: &'a str,
+}
+
+impl TransactionBody for ReverseVoucher<'_> {
+    type Output = StoredResponse;
+    async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
+        let (voucher, entries) = find(tx, LOCK, self.member, self.posting).await?;
+        if voucher.receipt.state != PostingState::Completed {
+            return Err(Failure::rejected(
+                BankCode::NotReversible,
+                format!("the voucher is {}", voucher.receipt.state),
+            ));
+        }
+        let (_, mut writer) = LockedAccounts::lock(tx, &[], entries.len()).await?;
+        let draft = NewPosting::new(Uuid::now_v7(), PostingKind::Reversal, BANK, voucher.amount, self.text);
+        let (key, reverses, receipt) = (Some(self.key.to_owned()), Some(self.posting), Receipt::of(&draft));
+        let reversed = |entry: &Entry| {
+            let side = if entry.side == Side::Debit { Side::Credit } else { Side::Debit };
+            gl_leg(&Entry { side, ..entry.clone() })
+        };
+        let (value_day, legs) = (Some(voucher.value_day), entries.iter().map(reversed).collect());
+        writer.post(tx, vec![NewPosting { key, reverses, value_day, legs, ..draft }]).await?;
+        tx.query(MARK_REVERSED, &[&self.posting]).await?;
+        StoredResponse::json(receipt.status(), &receipt)
+    }
+}
+
+/// Reads a member's voucher and its entries with [`FIND`] or [`LOCK`].
+pub(crate) async fn find(
+    tx: &Transaction,
+    sql: &'static str,
+    member: &str,
+    posting: Uuid,
+) -> Result<(VoucherView, Vec<Entry>), Failure> {
+    let missing =
+        || Failure::rejected(BankCode::PostingNotFound, format!("the member has no voucher {posting}"));
+    let row = tx.query_opt(sql, &[&posting]).await?.ok_or_else(missing)?;
+    let rows = tx.query(ENTRIES, &[&posting]).await?;
+    let entries = rows.iter().map(entry_of).collect::<Result<Vec<_>, _>>()?;
+    let place = entries.first().map(|entry| entry.entity.clone());
+    let place = place.filter(|place| place.member.as_str() == member).ok_or_else(missing)?;
+    Ok((VoucherView::from_row(&row, &place, &entries)?, entries))
+}
+
+fn entry_of(row: &Row) -> Result<Entry, Failure> {
+    let (place, code) = parse_gl_key(row.try_get("gl")?)?;
+    let minor: i64 = row.try_get("amount_minor")?;
+    let side = if minor > 0 { Side::Credit } else { Side::Debit };
+    Ok(Entry { entity: place, code, side, amount: Money::new(minor.saturating_abs(), currency_of(row)?) })
+}
+
+impl VoucherView {
+    fn from_row(row: &Row, place: &BookingEntity, entries: &[Entry]) -> Result<Self, Failure> {
+        let chart = accounting_rules()?.chart;
+        let booked = |entry: &Entry| BookedEntry {
+            code: entry.code.to_string(),
+            name: chart.get(entry.code).map(|account| account.english.clone()).unwrap_or_default(),
+            side: if entry.side == Side::Debit { VoucherSide::Debit } else { VoucherSide::Credit },
+            amount: entry.amount,
+        };
+        Ok(Self {
+            receipt: Receipt {
+                posting: row.try_get("posting")?,
+                kind: PostingKind::Voucher,
+                state: PostingState::parse(row.try_get("state")?)?,
+            },
+            member: place.member.to_string(),
+            branch: place.branch.to_string(),
+            text: row.try_get("text")?,
+            amount: Money::new(row.try_get("amount_minor")?, currency_of(row)?),
+            booking_day: row.try_get("booking_day")?,
+            value_day: row.try_get("value_day")?,
+            created_at: created_at(row)?,
+            reversed_by: row.try_get("reversed_by")?,
+            entries: entries.iter().map(booked).collect(),
+        })
+    }
+}

@@ -1,0 +1,111 @@
+//! Reads owners and mandates and applies [`Principal::reach`], in the transaction of the operation being authorized.
+
+use std::collections::{HashMap, HashSet};
+
+use dujiang_bank_domain::{AccountNumber, BankCode};
+use dujiang_sdk::{Failure, Problem, Transaction};
+use serde::{Deserialize, Serialize};
+
+use super::principal::{Mode, Owner, Principal, PrincipalType, Resource};
+
+const ACCOUNT: &str = "SELECT customer, member FROM accounts WHERE account = $1";
+const CUSTOMER: &str = "SELECT customer, home_member(customers) FROM customers WHERE customer = $1";
+/// A mandate covers the accounts at the member that recorded it.
+const MANDATES: &str = "
+    SELECT account, holder_customer
+    FROM accounts JOIN customers USING (customer) JOIN relations USING (customer), business_day
+    WHERE account = ANY($1) AND accounts.member = home_member(customers) AND holder_customer IS NOT NULL
+        AND relations.kind IN ('legal_representative', 'authorised_signatory', 'guardian')
+        AND from_day <= day AND (until_day IS NULL OR until_day >= day)";
+
+/// One principal's use of one account whose owner is already known.
+pub(crate) struct AccountUse<'a> {
+    pub(crate) principal: &'a Principal,
+    pub(crate) account: AccountNumber,
+    /// `None` if the account does not exist.
+    pub(crate) owner: Option<&'a Owner>,
+}
+
+/// The denials among `uses`, by index. Queries the database, once, only if a customer uses another customer's account.
+pub(crate) async fn denials(
+    tx: &Transaction,
+    mode: Mode,
+    uses: &[AccountUse<'_>],
+) -> Result<HashMap<usize, Problem>, Failure> {
+    let foreign = uses.iter().filter(|used| {
+        used.principal.kind() == PrincipalType::Customer
+            && used.principal.reach(mode, used.owner, false).is_err()
+    });
+    let foreign: Vec<String> = foreign.map(|used| used.account.to_string()).collect();
+    let mut mandates = HashSet::<(String, String)>::new();
+    if !foreign.is_empty() {
+        for row in tx.query(MANDATES, &[&foreign]).await? {
+            mandates.insert((row.try_get(0)?, row.try_get(1)?));
+        }
+    }
+    let denials = uses.iter().enumerate().filter_map(|(index, AccountUse { principal, account, owner })| {
+        let has_mandate =
+            !mandates.is_empty() && mandates.contains(&(account.to_string(), principal.claims().sub.clone()));
+        Some((index, principal.reach(mode, *owner, has_mandate).err()?))
+    });
+    Ok(denials.collect())
+}
+
+/// Fails with `identity.forbidden` unless the principal reaches the resource.
+pub(crate) async fn authorize(
+    tx: &Transaction,
+    principal: &Principal,
+    mode: Mode,
+    resource: Resource<'_>,
+) -> Result<(), Failure> {
+    if principal.is_group_wide(mode) {
+        return Ok(());
+    }
+    let owner = owner(tx, resource).await?;
+    let Resource::Account(account) = resource else {
+        return principal.reach(mode, owner.as_ref(), false).map_err(Failure::Rejected);
+    };
+    let uses = [AccountUse { principal, account, owner: owner.as_ref() }];
+    match denials(tx, mode, &uses).await?.remove(&0) {
+        Some(denial) => Err(Failure::Rejected(denial)),
+        // Another member could open the account before the write runs.
+        None if owner.is_none() && mode == Mode::Write => {
+            Err(Failure::rejected(BankCode::AccountNotFound, format!("account {account} was not found")))
+        }
+        None => Ok(()),
+    }
+}
+
+/// The reach of an officer or a channel, sent with a message that debits an account in another unit.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Delegation {
+    group_wide: bool,
+    member: Option<String>,
+}
+
+impl Delegation {
+    pub(crate) fn of(principal: &Principal) -> Self {
+        Self {
+            group_wide: principal.is_group_wide(Mode::Write),
+            member: principal.member().map(str::to_owned),
+        }
+    }
+
+    /// Applies member isolation in the receiving unit, which alone knows the account's member.
+    pub(crate) async fn reaches(&self, tx: &Transaction, account: AccountNumber) -> Result<bool, Failure> {
+        Ok(self.group_wide
+            || owner(tx, Resource::Account(account)).await?.is_some_and(|owner| owner.member == self.member))
+    }
+}
+
+/// The owner of a resource, or `None` if it does not exist.
+async fn owner(tx: &Transaction, resource: Resource<'_>) -> Result<Option<Owner>, Failure> {
+    let row = match resource {
+        Resource::Account(account) => tx.query_opt(ACCOUNT, &[&account.to_string()]).await?,
+        Resource::Customer(customer) => tx.query_opt(CUSTOMER, &[&customer]).await?,
+        Resource::Member(member) => {
+            return Ok(Some(Owner { customer: None, member: Some(member.to_owned()) }));
+        }
+    };
+    row.map(|row| Ok(Owner { customer: row.try_get(0)?, member: row.try_get(1)? })).transpose()
+}

@@ -1,0 +1,154 @@
+//! Principals and the pure rules for scopes, ownership and member isolation.
+
+use std::sync::Arc;
+
+use dujiang_bank_domain::AccountNumber;
+use dujiang_bank_domain::parties::MemberId;
+use dujiang_sdk::{Claims, Code, Problem};
+
+use super::scope::Scope;
+use crate::common::chart::CENTRE;
+
+/// Longest subject, in bytes; the business journal records it.
+const SUBJECT_LEN_MAX: usize = 96;
+
+/// The `principal_type` claim.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum PrincipalType {
+    Customer,
+    Officer,
+    /// A system such as a mobile banking back end, an ATM switch or a card processor.
+    Channel,
+}
+
+/// An authenticated caller. Cheap to clone.
+#[derive(Debug, Clone)]
+pub(crate) struct Principal {
+    kind: PrincipalType,
+    claims: Arc<Claims>,
+}
+
+/// Something that belongs to a customer or a member.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum Resource<'a> {
+    Account(AccountNumber),
+    Customer(&'a str),
+    Member(&'a str),
+}
+
+/// Whether a resource is read or changed.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    Read,
+    Write,
+}
+
+/// Whom a resource belongs to.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Owner {
+    pub(crate) customer: Option<String>,
+    pub(crate) member: Option<String>,
+}
+
+pub(crate) fn denied(detail: impl Into<String>) -> Problem {
+    Problem::new(Code::Forbidden, detail)
+}
+
+/// The name to which idempotency keys are scoped. Officer numbers and channel names are unique only within a member.
+pub(crate) fn caller_name(claims: &Claims) -> String {
+    let kind = claims.text("principal_type").unwrap_or_default();
+    let member = claims.text("member").filter(|_| kind != "customer").unwrap_or_default();
+    format!("{kind}/{member}/{}", claims.sub)
+}
+
+impl Principal {
+    /// Fails with `token.invalid` if `principal_type`, `sub` or `member` is missing or malformed.
+    pub(crate) fn new(claims: Arc<Claims>) -> Result<Self, Problem> {
+        let invalid = |detail: &str| Err(Problem::new(Code::TokenInvalid, detail));
+        let kind = match claims.text("principal_type") {
+            Some("customer") => PrincipalType::Customer,
+            Some("officer") => PrincipalType::Officer,
+            Some("channel") => PrincipalType::Channel,
+            _ => return invalid("the claim principal_type must be customer, officer or channel"),
+        };
+        let subject = claims.sub.as_bytes();
+        if !(1..=SUBJECT_LEN_MAX).contains(&subject.len()) || !subject.iter().all(u8::is_ascii_graphic) {
+            return invalid(&format!(
+                "the claim sub must have 1 to {SUBJECT_LEN_MAX} visible ASCII characters"
+            ));
+        }
+        if kind != PrincipalType::Customer
+            && MemberId::new(claims.text("member").unwrap_or_default()).is_err()
+        {
+            return invalid(
+                "officers and channels need the claim member, such as 0001, or 0000 for the centre",
+            );
+        }
+        Ok(Self { kind, claims })
+    }
+
+    pub(crate) fn kind(&self) -> PrincipalType {
+        self.kind
+    }
+
+    pub(crate) fn claims(&self) -> &Claims {
+        &self.claims
+    }
+
+    /// The member that an officer or a channel acts for.
+    pub(crate) fn member(&self) -> Option<&str> {
+        self.claims.text("member").filter(|_| self.kind != PrincipalType::Customer)
+    }
+
+    /// True if the principal reaches all members. The centre's channels do; its officers only read across members.
+    pub(crate) fn is_group_wide(&self, mode: Mode) -> bool {
+        self.member() == Some(CENTRE) && (self.kind == PrincipalType::Channel || mode == Mode::Read)
+    }
+
+    /// Requires that the token grants the scope and that this type of principal can hold it, so that a misconfigured issuer
+    /// cannot give a customer the bank's own powers.
+    pub(crate) fn require(&self, scope: Scope) -> Result<(), Problem> {
+        let (centre, channel) = (self.member() == Some(CENTRE), self.kind == PrincipalType::Channel);
+        let (eligible, holders) = match scope {
+            Scope::AccountsRead | Scope::AccountsOpen | Scope::Payments => (true, "all principals"),
+            Scope::AccountsManage
+            | Scope::Customers
+            | Scope::Cash
+            | Scope::Credit
+            | Scope::Corrections
+            | Scope::Ledger
+            | Scope::Staff => (self.kind != PrincipalType::Customer, "officers and channels"),
+            Scope::Holds => (channel, "channels"),
+            Scope::Approve => (self.kind == PrincipalType::Officer, "officers"),
+            Scope::BusinessDay | Scope::Catalog => (centre, "officers and channels of member 0000"),
+            Scope::Events | Scope::Publish => (centre && channel, "channels of member 0000"),
+        };
+        let name = scope.name();
+        if !eligible {
+            return Err(denied(format!("this operation requires {name}, which is reserved for {holders}")));
+        }
+        if !self.claims.scope.split(' ').any(|granted| granted == name) {
+            return Err(denied(format!("the token lacks the scope {name}; request a token that has it")));
+        }
+        Ok(())
+    }
+
+    /// The ownership and member isolation rule. `owner` is `None` if the resource does not exist: staff then proceed to a 404,
+    /// while a customer gets the same denial as for another customer's resource.
+    pub(crate) fn reach(&self, mode: Mode, owner: Option<&Owner>, has_mandate: bool) -> Result<(), Problem> {
+        let Some(member) = self.member() else {
+            if has_mandate || owner.is_some_and(|owner| owner.customer.as_ref() == Some(&self.claims.sub)) {
+                return Ok(());
+            }
+            return Err(denied(
+                "customers access only their own data and accounts for which they hold a mandate",
+            ));
+        };
+        if self.is_group_wide(mode) || owner.is_none_or(|owner| owner.member.as_deref() == Some(member)) {
+            return Ok(());
+        }
+        Err(denied(format!(
+            "the token is for member {member}, and another member is responsible for this resource"
+        )))
+    }
+}

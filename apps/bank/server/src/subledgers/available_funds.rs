@@ -1,0 +1,84 @@
+//! Computes the funds that end-of-day collection may debit: the available balance without any overdraft.
+//!
+//! A suspension for expired KYC documents blocks the customer's instructions, but not collection.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dujiang_bank_domain::AccountNumber;
+use dujiang_bank_domain::parties::state::AccountAction;
+use dujiang_sdk::{Failure, Transaction};
+use jiff::civil::Date;
+
+use crate::common::rows::parse_account_number;
+use crate::ledger::locking::LockedAccounts;
+
+/// Net amount booked or value-dated after the day.
+const LATER: &str = "
+    SELECT account, sum(amount_minor)::bigint AS minor FROM entries
+    WHERE account = ANY($1) AND booking_day > $2::date - 31 AND (booking_day > $2::date OR value_day > $2::date)
+    GROUP BY account";
+/// Accounts of customers suspended for expired KYC documents.
+const KYC_SUSPENDED: &str = "
+    SELECT account FROM accounts JOIN kyc_expirations USING (customer) WHERE account = ANY($1) AND suspended";
+
+/// Locks `sources` and `others` and returns each source's collectable funds, if positive: the lower of its
+/// closing and current balances, less holds and blocks.
+pub(crate) async fn lock(
+    tx: &Transaction,
+    day: Date,
+    sources: &[AccountNumber],
+    others: &[AccountNumber],
+) -> Result<BTreeMap<AccountNumber, i64>, Failure> {
+    if sources.is_empty() {
+        return Ok(BTreeMap::new());
+    }
+    let mut locked = [sources, others].concat();
+    locked.sort_unstable();
+    locked.dedup();
+    let (mut accounts, writer) = LockedAccounts::lock(tx, &locked, 0).await?;
+    let names: Vec<String> = sources.iter().map(ToString::to_string).collect();
+    let mut later: BTreeMap<AccountNumber, i64> = BTreeMap::new();
+    for row in tx.query(LATER, &[&names, &day]).await? {
+        later.insert(parse_account_number(row.try_get("account")?)?, row.try_get("minor")?);
+    }
+    let suspended = kyc_suspended(tx, &mut accounts, sources).await?;
+    let mut available = BTreeMap::new();
+    for source in sources {
+        let Ok(account) = accounts.get(*source) else { continue };
+        let closing_balance = account.balance_minor.saturating_sub(later.get(source).copied().unwrap_or(0));
+        // States and blocks that stop the holder also stop collection.
+        let blocked = if suspended.contains(source) {
+            // The account's own state and blocks still apply.
+            let blocked = account.state().permits(AccountAction::Debit, writer.day()).ok();
+            blocked.map(|blocked| blocked.map_or(0, |blocked| blocked.minor))
+        } else {
+            account.blocked_minor(AccountAction::Debit).ok().map(Option::unwrap_or_default)
+        };
+        let Some(blocked_minor) = blocked else { continue };
+        let held = account.held_minor.saturating_add(blocked_minor);
+        let free = closing_balance.min(account.balance_minor).saturating_sub(held);
+        if free > 0 {
+            available.insert(*source, free);
+        }
+    }
+    Ok(available)
+}
+
+/// The locked accounts whose holder is suspended only for expired KYC. Queries only restricted accounts.
+async fn kyc_suspended(
+    tx: &Transaction,
+    accounts: &mut LockedAccounts,
+    sources: &[AccountNumber],
+) -> Result<BTreeSet<AccountNumber>, Failure> {
+    let mut restricted = Vec::new();
+    for source in sources {
+        if accounts.get(*source).is_ok_and(|account| account.restrictions.is_some()) {
+            restricted.push(source.to_string());
+        }
+    }
+    if restricted.is_empty() {
+        return Ok(BTreeSet::new());
+    }
+    let rows = tx.query(KYC_SUSPENDED, &[&restricted]).await?;
+    rows.iter().map(|row| parse_account_number(row.try_get("account")?)).collect()
+}

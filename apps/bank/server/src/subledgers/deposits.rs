@@ -1,0 +1,436 @@
+//! Daily interest accrual on current accounts: loads a slice, applies the domain's rules and stores the
+//! results.
+
+use std::collections::{BTreeMap, HashMap};
+
+use dujiang_bank_domain::AccountNumber;
+use dujiang_bank_domain::end_of_day::SliceId;
+use dujiang_bank_domain::end_of_day::deposits::{
+    DepositRow, DepositSlice, DepositState, History, Totals, accrue,
+};
+use dujiang_bank_domain::end_of_day::posting::AccountRef;
+use dujiang_bank_domain::rules::accrual::{Accrual, AccrualParts};
+use dujiang_bank_domain::rules::interest::{ATOMS_PER_MINOR, Interest};
+use dujiang_bank_domain::rules::product::line::Agreement;
+use dujiang_bank_domain::rules::replay::Movement;
+use dujiang_bank_domain::rules::{InterestTerms, Opening};
+use dujiang_sdk::{Failure, Transaction};
+use jiff::civil::Date;
+use tokio_postgres::Row;
+use tokio_postgres::types::ToSql;
+
+use super::posting::{account_refs, post_end_of_day};
+use super::slice::{SliceProgress, bounds};
+use super::{overdrafts, time_deposits};
+use crate::catalog::products::Catalog;
+use crate::common::chart::{accounting_rules, booking_entity, product_class};
+use crate::common::errors::{concurrent_update, internal_error};
+use crate::common::rows::{currency_of, parse_account_number};
+
+/// A slice of accounts with their closing balances: the current balance less later-booked and forward-valued
+/// entries. Both change atomically, so one snapshot suffices and no lock is needed.
+///
+/// Every subquery is bounded by the slice, because tables may have grown a thousandfold since the plan was
+/// cached.
+const ROWS: &str = "
+    WITH slice AS MATERIALIZED (
+        SELECT account, currency, balance_minor, member, branch, product, product_version, cohort, opened_on
+        FROM accounts
+        WHERE account > $1 AND account <= $2 AND opened_on <= $3::date AND state <> 'closed'
+        ORDER BY account LIMIT $4
+    ), later AS MATERIALIZED (
+        SELECT account, sum(amount_minor) AS minor FROM (
+            SELECT account, amount_minor FROM entries
+            WHERE booking_day > $3::date AND account > $1 AND account <= (SELECT max(account) FROM slice)
+            UNION ALL
+            SELECT account, amount_minor FROM entries
+            WHERE value_day > booking_day AND value_day > $3::date
+                AND booking_day BETWEEN $3::date - 31 AND $3::date AND account > $1 AND account <= (SELECT max(account) FROM slice)
+        ) AS entry GROUP BY account
+    ), backdated AS MATERIALIZED (
+        SELECT DISTINCT account FROM entries
+        WHERE value_day < booking_day AND booking_day = $3::date
+            AND account > $1 AND account <= (SELECT max(account) FROM slice)
+    ), accrual AS MATERIALIZED (
+        SELECT * FROM deposit_state WHERE account > $1 AND account <= (SELECT max(account) FROM slice)
+    ), paid_elsewhere AS MATERIALIZED (
+        SELECT * FROM payees WHERE account > $1 AND account <= (SELECT max(account) FROM slice)
+    )
+    SELECT slice.account, currency, member, branch, product, product_version, cohort, opened_on,
+        (balance_minor - coalesce(later.minor, 0))::bigint AS balance_minor, backdated.account IS NOT NULL AS backdated,
+        until, period, exact_minor, exact_atoms, balance_days::text[] AS balance_days,
+        settled_interest_minor, settled_tax_minor, booked_minor, paid_to
+    FROM slice LEFT JOIN later USING (account) LEFT JOIN backdated USING (account) LEFT JOIN accrual USING (account)
+        LEFT JOIN paid_elsewhere USING (account)
+    ORDER BY account";
+/// Movements for recomputation: excludes the account's own interest and tax, but includes shortfall covers.
+const MOVEMENTS: &str = "
+    SELECT entries.account, entries.value_day, entries.amount_minor
+    FROM entries JOIN postings USING (posting)
+    WHERE entries.account = ANY($1) AND entries.booking_day <= $2::date
+        AND NOT (postings.account = entries.account AND kind IN ('interest', 'interest_tax'))
+    ORDER BY entry";
+/// Skips accounts already processed for day `$10`. Accounts are sorted by number. Entries without an explicit
+/// GL key are customer activity; only the others need a posting lookup.
+const UPDATE: &str = "
+    WITH moved AS MATERIALIZED (
+        SELECT DISTINCT account FROM entries
+        WHERE booking_day = $10::date AND account BETWEEN ($2::text[])[1] AND ($2::text[])[cardinality($2::text[])]
+            AND (gl IS NULL OR is_customer_activity((SELECT kind FROM postings WHERE postings.posting = entries.posting)))
+    )
+    UPDATE deposit_state SET until = $1::date, period = new.period, exact_minor = new.exact_minor,
+        exact_atoms = new.exact_atoms, balance_days = new.balance_days::numeric[],
+        settled_interest_minor = new.interest, settled_tax_minor = new.tax, booked_minor = new.booked,
+        last_activity_on = CASE WHEN last_activity_on IS NOT NULL AND new.account IN (SELECT account FROM moved) THEN $10::date
+            ELSE last_activity_on END
+    FROM unnest($2::text[], $3::date[], $4::bigint[], $5::bigint[], $6::text[], $7::bigint[], $8::bigint[], $9::bigint[])
+        AS new (account, period, exact_minor, exact_atoms, balance_days, interest, tax, booked)
+    WHERE deposit_state.account = new.account AND deposit_state.until <= $10::date
+    RETURNING 1";
+const INSERT: &str = "
+    INSERT INTO deposit_state (account, until, period, exact_minor, exact_atoms, balance_days,
+        settled_interest_minor, settled_tax_minor, booked_minor, last_activity_on)
+    SELECT account, $1::date, period, exact_minor, exact_atoms, balance_days::numeric[], interest, tax, booked, $1::date - 1
+    FROM unnest($2::text[], $3::date[], $4::bigint[], $5::bigint[], $6::text[], $7::bigint[], $8::bigint[], $9::bigint[])
+        AS new (account, period, exact_minor, exact_atoms, balance_days, interest, tax, booked)
+    RETURNING 1";
+
+/// Accrues the day's interest for the next slice of a range.
+pub(crate) async fn accrue_slice(
+    tx: &Transaction,
+    slice: SliceId,
+    size: usize,
+    catalog: &Catalog,
+) -> Result<SliceProgress, Failure> {
+    let (after, through) = bounds(slice);
+    let accounts = read(tx, &(after.clone(), through.clone()), slice.day, size).await?;
+    let done = SliceProgress::of(&accounts, size, |account| account.end.account);
+    accrue_day(tx, slice.day, accounts, catalog).await?;
+    // Time deposits in the same range, including those closed since.
+    let through = done.through().map_or(through, |account| account.to_string());
+    time_deposits::accrue_day(tx, slice.day, (&after, &through), catalog).await?;
+    Ok(done)
+}
+
+/// Reads the first accounts in `(after, through]` as of the end of a day.
+pub(crate) async fn read(
+    tx: &Transaction,
+    (after, through): &(String, String),
+    day: Date,
+    max_rows: usize,
+) -> Result<Vec<DepositAccount>, Failure> {
+    let limit = i64::try_from(max_rows).unwrap_or(i64::MAX);
+    let rows = tx.query(ROWS, &[after, through, &day, &limit]).await?;
+    let mut accounts = rows.iter().map(DepositAccount::from_row).collect::<Result<Vec<_>, _>>()?;
+    let Some(last) = accounts.last().map(|account| account.end.account.to_string()) else {
+        return Ok(accounts);
+    };
+    let mut overdrafts = overdrafts::read(tx, after, &last).await?;
+    for account in &mut accounts {
+        if let Some(state) = &mut account.state {
+            state.overdraft = overdrafts.remove(&account.end.account);
+        }
+    }
+    Ok(accounts)
+}
+
+/// Accrues one day, skipping accounts that were already processed.
+pub(crate) async fn accrue_day(
+    tx: &Transaction,
+    day: Date,
+    accounts: Vec<DepositAccount>,
+    catalog: &Catalog,
+) -> Result<(), Failure> {
+    let rows = rows(tx, day, accounts, catalog).await?;
+    let announced = (&catalog.rates, catalog.tables.risk(day)?);
+    let computed =
+        accrue(day, &rows, announced, accounting_rules()?).map_err(|error| internal_error(&error))?;
+    save(tx, day, &rows, &computed).await
+}
+
+/// Builds the domain's input, omitting accounts without daily interest.
+pub(crate) async fn rows<'c>(
+    tx: &Transaction,
+    day: Date,
+    accounts: Vec<DepositAccount>,
+    catalog: &'c Catalog,
+) -> Result<Vec<DepositRow<'c>>, Failure> {
+    let mut terms = TermsCache { catalog, day, cache: HashMap::new() };
+    let mut rows = Vec::with_capacity(accounts.len());
+    let (mut corrected, mut paid_elsewhere) = (Vec::new(), Vec::new());
+    for mut account in accounts {
+        let Some(on_day) = terms.of(&account)? else { continue };
+        if account.backdated {
+            corrected.push((rows.len(), account.agreement()));
+        }
+        paid_elsewhere.extend(account.paid_to.take().map(|payee| (rows.len(), payee)));
+        rows.push(account.row(on_day));
+    }
+    for ((index, agreement), movements) in corrected.iter().zip(movements(tx, day, &rows, &corrected).await?)
+    {
+        let line = catalog.line(&agreement.0)?;
+        let terms = line.interest(&agreement.1, day).map_err(|error| internal_error(&error))?;
+        let terms = terms.ok_or_else(|| Failure::internal("a deposit without interest has no history"))?;
+        rows[*index].history = Some(History { movements, terms });
+    }
+    let payees = paid_elsewhere.iter().map(|(_, payee)| payee.as_str()).collect::<Vec<_>>();
+    let payees = account_refs(tx, &payees).await?;
+    for (index, payee) in paid_elsewhere {
+        rows[index].paid_to = payees.get(&payee).cloned();
+    }
+    Ok(rows)
+}
+
+/// Stores the postings and states of an accrual or an account closure.
+pub(crate) async fn save(
+    tx: &Transaction,
+    day: Date,
+    rows: &[DepositRow<'_>],
+    computed: &DepositSlice,
+) -> Result<(), Failure> {
+    let ends = rows.iter().flat_map(|row| std::iter::once(&row.account_ref).chain(&row.paid_to));
+    let ends: BTreeMap<AccountNumber, &AccountRef> = ends.map(|end| (end.account, end)).collect();
+    // Lock order: accounts before their states, as in account closure.
+    post_end_of_day(tx, &computed.postings, &ends).await?;
+    write_states(tx, day, rows, &computed.states).await?;
+    overdrafts::write(tx, rows, &computed.states).await
+}
+
+/// A deposit account before its terms are resolved.
+pub(crate) struct DepositAccount {
+    end: AccountRef,
+    currency: dujiang_bank_domain::Currency,
+    product: String,
+    version: u32,
+    cohort: String,
+    opened: Date,
+    balance_minor: i64,
+    backdated: bool,
+    paid_to: Option<String>,
+    state: Option<DepositState>,
+}
+
+impl DepositAccount {
+    fn from_row(row: &Row) -> Result<Self, Failure> {
+        let currency = currency_of(row)?;
+        let product: String = row.try_get("product")?;
+        let account = parse_account_number(row.try_get("account")?)?;
+        let version: i32 = row.try_get("product_version")?;
+        Ok(Self {
+            end: AccountRef {
+                account,
+                entity: booking_entity(row.try_get("member")?, row.try_get("branch")?)?,
+                product: product_class(&product),
+            },
+            currency,
+            version: u32::try_from(version).map_err(|_| Failure::internal("negative product version"))?,
+            product,
+            cohort: row.try_get("cohort")?,
+            opened: row.try_get("opened_on")?,
+            balance_minor: row.try_get("balance_minor")?,
+            backdated: row.try_get("backdated")?,
+            paid_to: row.try_get("paid_to")?,
+            state: state(row, currency)?,
+        })
+    }
+
+    fn agreement(&self) -> (String, Agreement) {
+        let agreement = Agreement {
+            member: self.end.entity.member.to_string(),
+            cohort: self.cohort.clone(),
+            opened: self.opened,
+            version: self.version,
+        };
+        (self.product.clone(), agreement)
+    }
+
+    fn row(self, terms: &InterestTerms) -> DepositRow<'_> {
+        DepositRow {
+            account_ref: self.end,
+            currency: self.currency,
+            opening: Opening { on: self.opened, months: None },
+            terms,
+            balance_minor: self.balance_minor,
+            paid_to: None,
+            state: self.state,
+            history: None,
+        }
+    }
+}
+
+/// Caches the day's interest terms by product, version, member and cohort.
+struct TermsCache<'c> {
+    catalog: &'c Catalog,
+    day: Date,
+    cache: HashMap<(String, u32, String, String), Option<&'c InterestTerms>>,
+}
+
+impl<'c> TermsCache<'c> {
+    /// Returns `None` for accounts without daily interest.
+    fn of(&mut self, account: &DepositAccount) -> Result<Option<&'c InterestTerms>, Failure> {
+        let member = account.end.entity.member.to_string();
+        let key = (account.product.clone(), account.version, member, account.cohort.clone());
+        if let Some(existing) = self.cache.get(&key) {
+            return Ok(*existing);
+        }
+        let (product, agreement) = account.agreement();
+        let terms = self.catalog.line(&product)?.terms(&agreement, self.day).map_err(|error| {
+            Failure::internal(format!("the terms of account {}: {error}", account.end.account))
+        })?;
+        let found = match terms.kind {
+            dujiang_bank_domain::rules::product::ProductKind::Current { interest } => Some(interest),
+            _ => None,
+        };
+        self.cache.insert(key, found);
+        Ok(found)
+    }
+}
+
+/// All movements of the accounts to recompute, in the order of `corrected`.
+async fn movements(
+    tx: &Transaction,
+    day: Date,
+    rows: &[DepositRow<'_>],
+    corrected: &[(usize, (String, Agreement))],
+) -> Result<Vec<Vec<Movement>>, Failure> {
+    if corrected.is_empty() {
+        return Ok(Vec::new());
+    }
+    let accounts: Vec<String> =
+        corrected.iter().map(|(index, _)| rows[*index].account_ref.account.to_string()).collect();
+    let mut all: HashMap<String, Vec<Movement>> = HashMap::new();
+    for row in tx.query(MOVEMENTS, &[&accounts, &day]).await? {
+        let movement =
+            Movement { value_date: row.try_get("value_day")?, minor: row.try_get("amount_minor")? };
+        // Later value dates are not part of the day's balance.
+        if movement.value_date <= day {
+            all.entry(row.try_get("account")?).or_default().push(movement);
+        }
+    }
+    Ok(accounts.iter().map(|account| all.remove(account).unwrap_or_default()).collect())
+}
+
+/// Decodes the accrual state. Overdraft state is read separately.
+fn state(row: &Row, currency: dujiang_bank_domain::Currency) -> Result<Option<DepositState>, Failure> {
+    let Some(until) = row.try_get::<_, Option<Date>>("until")? else { return Ok(None) };
+    let (minor, atoms): (i64, i64) = (row.try_get("exact_minor")?, row.try_get("exact_atoms")?);
+    let balance_days: Option<Vec<String>> = row.try_get("balance_days")?;
+    let malformed = |_| Failure::internal("malformed balance_days in deposit_state");
+    let minor_days = balance_days
+        .unwrap_or_default()
+        .iter()
+        .map(|days| days.parse())
+        .collect::<Result<_, _>>()
+        .map_err(malformed)?;
+    let parts = AccrualParts {
+        from: row.try_get("period")?,
+        until,
+        exact: Interest::from_atoms(i128::from(minor) * ATOMS_PER_MINOR + i128::from(atoms)),
+        minor_days,
+    };
+    Ok(Some(DepositState {
+        accrual: Accrual::from_parts(parts, currency),
+        settled: Totals {
+            interest_minor: row.try_get("settled_interest_minor")?,
+            tax_minor: row.try_get("settled_tax_minor")?,
+        },
+        booked_minor: row.try_get("booked_minor")?,
+        overdraft: None,
+    }))
+}
+
+/// Accrual states in columnar form.
+#[derive(Default)]
+struct Columns {
+    until: Option<Date>,
+    account: Vec<String>,
+    period: Vec<Date>,
+    exact_minor: Vec<i64>,
+    exact_atoms: Vec<i64>,
+    balance_days: Vec<Option<String>>,
+    interest: Vec<i64>,
+    tax: Vec<i64>,
+    booked: Vec<i64>,
+}
+
+impl Columns {
+    fn add(&mut self, account: AccountNumber, state: &DepositState) -> Result<(), Failure> {
+        let out_of_range =
+            |_| Failure::internal(format!("the interest of account {account} is out of range"));
+        let parts = state.accrual.parts();
+        let atoms = parts.exact.atoms();
+        let to_i64 = |number: i128| i64::try_from(number).map_err(out_of_range);
+        self.exact_minor.push(to_i64(atoms.div_euclid(ATOMS_PER_MINOR))?);
+        self.exact_atoms.push(to_i64(atoms.rem_euclid(ATOMS_PER_MINOR))?);
+        self.until = Some(parts.until);
+        self.account.push(account.to_string());
+        self.period.push(parts.from);
+        self.balance_days.push(array(&parts.minor_days));
+        self.interest.push(state.settled.interest_minor);
+        self.tax.push(state.settled.tax_minor);
+        self.booked.push(state.booked_minor);
+        Ok(())
+    }
+
+    /// Writes the states; the optional day is `$10` of [`UPDATE`].
+    async fn write(
+        &self,
+        tx: &Transaction,
+        sql: &'static str,
+        processed_day: Option<&Date>,
+    ) -> Result<(), Failure> {
+        let Some(until) = self.until else { return Ok(()) };
+        let mut params: Vec<&(dyn ToSql + Sync)> = vec![
+            &until,
+            &self.account,
+            &self.period,
+            &self.exact_minor,
+            &self.exact_atoms,
+            &self.balance_days,
+            &self.interest,
+            &self.tax,
+            &self.booked,
+        ];
+        params.extend(processed_day.map(|day| day as &(dyn ToSql + Sync)));
+        let written = tx.query(sql, &params).await?;
+        if written.len() == self.account.len() { Ok(()) } else { Err(concurrent_update()) }
+    }
+}
+
+/// Formats a PostgreSQL array literal, or `None` if empty.
+fn array(numbers: &[i128]) -> Option<String> {
+    let texts: Vec<String> = numbers.iter().map(ToString::to_string).collect();
+    (!texts.is_empty()).then(|| format!("{{{}}}", texts.join(",")))
+}
+
+async fn write_states(
+    tx: &Transaction,
+    day: Date,
+    rows: &[DepositRow<'_>],
+    states: &[(AccountNumber, DepositState)],
+) -> Result<(), Failure> {
+    let (mut new, mut existing) = (Columns::default(), Columns::default());
+    // States are in row order and omit accounts that were already processed.
+    let mut of_states = states.iter().peekable();
+    for row in rows {
+        let Some((account, state)) = of_states.next_if(|(account, _)| *account == row.account_ref.account)
+        else {
+            continue;
+        };
+        let columns = if row.state.is_none() { &mut new } else { &mut existing };
+        columns.add(*account, state)?;
+    }
+    existing.write(tx, UPDATE, Some(&day)).await?;
+    new.write(tx, INSERT, None).await
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn formats_array_literal() {
+        assert_eq!(array(&[]), None);
+        assert_eq!(array(&[0, i128::MAX]).unwrap(), format!("{{0,{}}}", i128::MAX));
+    }
+}

@@ -1,0 +1,12 @@
+//! Stored state of deposits, loans and receivables, shared by end-of-day processing and intraday operations.
+
+mod available_funds;
+pub(crate) mod deposits;
+pub(crate) mod final_interest;
+pub(crate) mod loans;
+pub(crate) mod locked_loan;
+mod overdrafts;
+mod posting;
+pub(crate) mod receivables;
+pub(crate) mod slice;
+pub(crate) mod time_deposits;

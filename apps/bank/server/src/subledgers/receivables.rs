@@ -1,0 +1,232 @@
+//! Customer receivables other than loans: charges opening and monthly fees and collects open items.
+
+use std::collections::BTreeMap;
+
+use dujiang_bank_domain::end_of_day::posting::{AccountRef, INTRADAY_PART};
+use dujiang_bank_domain::end_of_day::receivables::{CollectionRun, Debtor, OpenItem, month_fee, opening_fee};
+use dujiang_bank_domain::end_of_day::{Phase, Posting, SliceId, Step};
+use dujiang_bank_domain::parties::state::{AccountAction, Lifecycle};
+use dujiang_bank_domain::rules::product::fee::FeeEvent;
+use dujiang_bank_domain::rules::product::line::Agreement;
+use dujiang_bank_domain::{AccountNumber, Currency, Money};
+use dujiang_sdk::{Code, Failure, Transaction};
+use jiff::civil::Date;
+use tokio_postgres::Row;
+use uuid::Uuid;
+
+use super::available_funds;
+use super::posting::{account_ref, account_refs, post_end_of_day, posting_id, record_receivables};
+use super::slice::{SliceProgress, bounds};
+use crate::catalog::products::Catalog;
+use crate::common::business_day;
+use crate::common::chart::accounting_rules;
+use crate::common::errors::internal_error;
+use crate::common::rows::{currency_of, enum_from_text, parse_account_number};
+use crate::ledger::locking::LockedAccounts;
+
+/// The next accounts with open receivables or with a product (`$4`) that charges a fee today.
+const CANDIDATES: &str = "
+    (SELECT DISTINCT account FROM receivables
+        WHERE open_minor > 0 AND account > $1 AND account <= $2 ORDER BY account LIMIT $3)
+    UNION
+    (SELECT account FROM unnest($4::text[]) AS charged (code) CROSS JOIN LATERAL (
+        SELECT account FROM accounts WHERE product = code AND account > $1 AND account <= $2 ORDER BY account LIMIT $3
+    ) AS of_product ORDER BY account LIMIT $3)
+    ORDER BY account LIMIT $3";
+const ACCOUNTS: &str = "
+    SELECT account, currency, member, branch, product, product_version, cohort, opened_on, state FROM accounts
+    WHERE account = ANY($1) AND state <> 'closed' ORDER BY account";
+const POSTED: &str = "SELECT posting FROM postings WHERE posting = ANY($1)";
+const OPEN: &str = "
+    SELECT posting, receivables.account, since, open_minor, text FROM receivables JOIN postings USING (posting)
+    WHERE receivables.account = ANY($1) AND open_minor > 0 ORDER BY since, posting";
+const PAY: &str = "
+    UPDATE receivables SET open_minor = open_minor - paid.minor
+    FROM unnest($1::uuid[], $2::bigint[]) AS paid (posting, minor) WHERE receivables.posting = paid.posting";
+
+/// An account that has or may incur a receivable.
+struct DebtorAccount {
+    end: AccountRef,
+    currency: Currency,
+    product: String,
+    agreement: Agreement,
+    state: Lifecycle,
+}
+
+impl DebtorAccount {
+    fn from_row(row: &Row) -> Result<Self, Failure> {
+        let end = account_ref(row)?;
+        let version: i32 = row.try_get("product_version")?;
+        let agreement = Agreement {
+            member: end.entity.member.to_string(),
+            cohort: row.try_get("cohort")?,
+            opened: row.try_get("opened_on")?,
+            version: version.try_into().map_err(|_| Failure::internal("negative product version"))?,
+        };
+        let (currency, product) = (currency_of(row)?, row.try_get("product")?);
+        Ok(Self { end, currency, product, agreement, state: enum_from_text(row.try_get("state")?)? })
+    }
+
+    /// The monthly fee due at the end of a day, unless the account's state exempts it.
+    fn month_fee(&self, day: Date, catalog: &Catalog) -> Result<Option<Posting>, Failure> {
+        if self.agreement.opened > day || !self.state.permits(AccountAction::Fee) {
+            return Ok(None);
+        }
+        let terms = catalog.line(&self.product)?.terms(&self.agreement, day);
+        let fees = terms.map_err(|error| internal_error(&error))?.fees;
+        month_fee(day, &self.end, self.currency, fees, accounting_rules()?)
+            .map_err(|error| internal_error(&error))
+    }
+}
+
+/// Charges fees and collects receivables for the next slice of a range.
+pub(crate) async fn collect_slice(
+    tx: &Transaction,
+    slice: SliceId,
+    size: usize,
+    catalog: &Catalog,
+) -> Result<SliceProgress, Failure> {
+    let (after, through) = bounds(slice);
+    let limit = i64::try_from(size).unwrap_or(i64::MAX);
+    let charged = charged_on(slice.day, catalog);
+    let found = tx.query(CANDIDATES, &[&after, &through, &limit, &charged]).await?;
+    let candidates = found
+        .iter()
+        .map(|row| parse_account_number(row.try_get("account")?))
+        .collect::<Result<Vec<_>, _>>()?;
+    let done = SliceProgress::of(&candidates, size, |account| *account);
+    // Lock before reading: an account closed in the meantime has already paid.
+    let available = available_funds::lock(tx, slice.day, &candidates, &[]).await?;
+    let accounts = read(tx, &candidates).await?;
+    charge(tx, slice.day, &accounts, catalog).await?;
+    let booked_on = slice.day.tomorrow().map_err(|error| internal_error(&error))?;
+    let when = CollectionRun { day: slice.day, booked_on, first_part: 0 };
+    collect(tx, when, &accounts, &available).await?;
+    Ok(done)
+}
+
+/// Products that charge a fee at the end of a day.
+fn charged_on(day: Date, catalog: &Catalog) -> Vec<&str> {
+    if day == day.last_of_month() { catalog.with_fee(FeeEvent::Month) } else { Vec::new() }
+}
+
+async fn read(tx: &Transaction, accounts: &[AccountNumber]) -> Result<Vec<DebtorAccount>, Failure> {
+    let names: Vec<String> = accounts.iter().map(ToString::to_string).collect();
+    tx.query(ACCOUNTS, &[&names]).await?.iter().map(DebtorAccount::from_row).collect()
+}
+
+/// Idempotently charges the fees due at the end of a day.
+async fn charge(
+    tx: &Transaction,
+    day: Date,
+    accounts: &[DebtorAccount],
+    catalog: &Catalog,
+) -> Result<(), Failure> {
+    let mut postings = BTreeMap::new();
+    for account in accounts {
+        let fee = account.month_fee(day, catalog)?;
+        postings.extend(fee.map(|posting| (posting_id(&posting.key, day), posting)));
+    }
+    let ids: Vec<Uuid> = postings.keys().copied().collect();
+    if ids.is_empty() {
+        return Ok(());
+    }
+    for row in tx.query(POSTED, &[&ids]).await? {
+        postings.remove(&row.try_get::<_, Uuid>("posting")?);
+    }
+    let postings: Vec<Posting> = postings.into_values().collect();
+    let ends = accounts.iter().map(|account| (account.end.account, &account.end)).collect();
+    post_receivables(tx, &postings, &ends).await
+}
+
+/// Posts fees and records them as receivables.
+async fn post_receivables(
+    tx: &Transaction,
+    postings: &[Posting],
+    ends: &BTreeMap<AccountNumber, &AccountRef>,
+) -> Result<(), Failure> {
+    post_end_of_day(tx, postings, ends).await?;
+    let ids = postings.iter().map(|posting| posting_id(&posting.key, posting.booked_on));
+    record_receivables(tx, &ids.collect::<Vec<Uuid>>()).await
+}
+
+/// Collects receivables from the available funds and returns the amount still open.
+async fn collect(
+    tx: &Transaction,
+    when: CollectionRun,
+    accounts: &[DebtorAccount],
+    available: &BTreeMap<AccountNumber, i64>,
+) -> Result<i64, Failure> {
+    let names: Vec<String> = accounts.iter().map(|account| account.end.account.to_string()).collect();
+    let mut open: BTreeMap<AccountNumber, Vec<(Uuid, OpenItem)>> = BTreeMap::new();
+    for row in tx.query(OPEN, &[&names]).await? {
+        let (since, text, open_minor) =
+            (row.try_get("since")?, row.try_get("text")?, row.try_get("open_minor")?);
+        let owed = (row.try_get("posting")?, OpenItem { since, text, open_minor });
+        open.entry(parse_account_number(row.try_get("account")?)?).or_default().push(owed);
+    }
+    let (mut paid, mut minors, mut postings, mut left) = (Vec::new(), Vec::new(), Vec::new(), 0_i64);
+    for account in accounts {
+        let number = account.end.account;
+        let Some(open) = open.remove(&number) else { continue };
+        let (ids, owed): (Vec<Uuid>, Vec<OpenItem>) = open.into_iter().unzip();
+        left = owed.iter().map(|owed| owed.open_minor).fold(left, i64::saturating_add);
+        let available_minor = available.get(&number).copied().unwrap_or(0);
+        let debtor = Debtor {
+            account_ref: account.end.clone(),
+            currency: account.currency,
+            items: owed,
+            available_minor,
+        };
+        let (taken, booked) =
+            debtor.collect(when, accounting_rules()?).map_err(|error| internal_error(&error))?;
+        for (id, minor) in ids.into_iter().zip(taken).filter(|(_, minor)| *minor > 0) {
+            left -= minor;
+            paid.push(id);
+            minors.push(minor);
+        }
+        postings.extend(booked);
+    }
+    if !postings.is_empty() {
+        let ends = accounts.iter().map(|account| (account.end.account, &account.end)).collect();
+        post_end_of_day(tx, &postings, &ends).await?;
+        tx.query(PAY, &[&paid, &minors]).await?;
+    }
+    Ok(left)
+}
+
+/// Charges a new account's opening fee as a receivable.
+pub(crate) async fn charge_opening(
+    tx: &Transaction,
+    account: &str,
+    day: Date,
+    fee: Money,
+) -> Result<(), Failure> {
+    let ends = account_refs(tx, &[account]).await?;
+    let end = ends.get(account).ok_or_else(|| Failure::internal("the new account is missing"))?;
+    let posting = opening_fee(day, end, fee, accounting_rules()?).map_err(|error| internal_error(&error))?;
+    post_receivables(tx, posting.as_slice(), &BTreeMap::from([(end.account, end)])).await
+}
+
+/// Collects all receivables from a locked account before closure. Rejected if its balance is insufficient.
+pub(crate) async fn collect_on_closure(tx: &Transaction, account: AccountNumber) -> Result<(), Failure> {
+    let day = business_day::read(tx).await?;
+    let accounts = read(tx, &[account]).await?;
+    let is_pending =
+        matches!(day.phase(), Phase::Due(step) | Phase::Running(step) if step <= Step::Receivables);
+    // An account closed during month-end processing still owes that month's fee.
+    if let Some(closing) = day.closing().filter(|_| is_pending) {
+        charge(tx, closing, &accounts, &Catalog::read(tx).await?).await?;
+    }
+    let (mut locked, _) = LockedAccounts::lock(tx, &[account], 0).await?;
+    let balance = locked.get(account).map_err(Failure::Rejected)?.balance_minor;
+    let when = CollectionRun { day: day.open(), booked_on: day.open(), first_part: INTRADAY_PART };
+    let left = collect(tx, when, &accounts, &BTreeMap::from([(account, balance)])).await?;
+    if left > 0 {
+        let detail = format!(
+            "{account}: receivables exceed the balance by {left} minor units; deposit that amount first"
+        );
+        return Err(Failure::rejected(Code::Rejected, detail));
+    }
+    Ok(())
+}

@@ -1,0 +1,48 @@
+//! Bounds and progress of a slice: the accounts that one end-of-day transaction processes.
+
+use dujiang_bank_domain::AccountNumber;
+use dujiang_bank_domain::end_of_day::SliceId;
+use dujiang_bank_domain::end_of_day::day::SliceExtent;
+
+/// Progress made by one slice.
+pub(crate) struct SliceProgress {
+    /// Number of accounts processed.
+    pub(crate) accounts: usize,
+    /// The position reached in the range.
+    pub(crate) reached: SliceExtent,
+}
+
+impl SliceProgress {
+    /// Derives the progress from rows sorted by account and the limit with which they were read.
+    pub(crate) fn of<T>(rows: &[T], max_rows: usize, account: impl Fn(&T) -> AccountNumber) -> Self {
+        let reached = match rows.last() {
+            Some(last) if rows.len() == max_rows => SliceExtent::Account(account(last)),
+            _ => SliceExtent::End,
+        };
+        Self { accounts: rows.len(), reached }
+    }
+
+    /// The last processed account, or `None` at the end of the range.
+    pub(crate) fn through(&self) -> Option<AccountNumber> {
+        match self.reached {
+            SliceExtent::Account(account) => Some(account),
+            SliceExtent::End => None,
+        }
+    }
+}
+
+/// Sentinels that sort before and after all account numbers.
+const BEFORE_ALL: &str = "";
+const AFTER_ALL: &str = "~";
+
+/// The exclusive lower and inclusive upper bound of a slice.
+pub(crate) fn bounds(slice: SliceId) -> (String, String) {
+    let text = |number: Option<AccountNumber>, none: &str| number.map_or(none.to_owned(), |n| n.to_string());
+    (text(slice.after, BEFORE_ALL), text(slice.through, AFTER_ALL))
+}
+
+/// Bounds that match exactly one account: no other valid number differs from it only in the check digit.
+pub(crate) fn bounds_of(account: AccountNumber) -> (String, String) {
+    let name = account.to_string();
+    (name[..name.len() - 1].to_owned(), name)
+}

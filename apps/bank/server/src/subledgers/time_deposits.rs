@@ -1,0 +1,237 @@
+//! Stores time deposit contracts and runs their daily accrual and maturity processing.
+
+use std::collections::BTreeMap;
+
+use dujiang_bank_domain::AccountNumber;
+use dujiang_bank_domain::end_of_day::posting::AccountRef;
+use dujiang_bank_domain::end_of_day::time_deposits::{Holding, TimeDeposit, accrue};
+use dujiang_bank_domain::end_of_day::{Posting, ProcessingError};
+use dujiang_bank_domain::rules::product::ProductKind;
+use dujiang_bank_domain::rules::product::line::Agreement;
+use dujiang_sdk::{Code, Failure, Transaction};
+use jiff::civil::Date;
+use serde_json::Value;
+use tokio_postgres::Row;
+
+use super::posting::{account_ref, account_refs, post_end_of_day, post_instruction};
+use super::slice::bounds_of;
+use crate::catalog::products::Catalog;
+use crate::common::business_day;
+use crate::common::chart::accounting_rules;
+use crate::common::errors::{account_not_found, internal_error};
+use crate::common::rows::parse_account_number;
+use crate::journal::append::record_system_change;
+use crate::ledger::locking::LockedAccounts;
+
+/// Contracts in effect at the end of a day, for accounts in `($1, $2]`.
+const CONTRACTS: &str = "
+    SELECT account, contract, paid_to, member, branch, product, product_version, cohort, opened_on FROM (
+        SELECT DISTINCT ON (account) account, contract FROM time_deposits
+        WHERE account > $1 AND account <= $2 AND since <= $3::date ORDER BY account, since DESC
+    ) AS latest JOIN accounts USING (account) JOIN payees USING (account)
+    WHERE contract IS NOT NULL ORDER BY account";
+const PAYEE: &str = "SELECT paid_to FROM payees WHERE account = $1";
+/// Records the payout accounts.
+const INSERT_PAYEES: &str =
+    "INSERT INTO payees (account, paid_to) SELECT * FROM unnest($1::text[], $2::text[])";
+const UPSERT: &str = "
+    INSERT INTO time_deposits (account, since, contract)
+    SELECT account, $2::date, contract FROM unnest($1::text[], $3::jsonb[]) AS new (account, contract)
+    ON CONFLICT (account, since) DO UPDATE SET contract = excluded.contract";
+const CLOSE: &str = "UPDATE accounts SET state = 'closed' WHERE account = ANY($1)";
+
+/// Processes one day for the time deposits in `(after, through]`.
+pub(crate) async fn accrue_day(
+    tx: &Transaction,
+    day: Date,
+    (after, through): (&str, &str),
+    catalog: &Catalog,
+) -> Result<(), Failure> {
+    let deposits = read(tx, day, (after, through), catalog).await?;
+    let next = day.tomorrow().map_err(|error| internal_error(&error))?;
+    let announced = (&catalog.rates, catalog.tables.holidays(next)?);
+    let slice =
+        accrue(day, &deposits, announced, accounting_rules()?).map_err(|error| internal_error(&error))?;
+    let ends = deposits.iter().flat_map(|deposit| [&deposit.account_ref, &deposit.paid_to]);
+    let ends: BTreeMap<AccountNumber, &AccountRef> = ends.map(|end| (end.account, end)).collect();
+    post_end_of_day(tx, &slice.postings, &ends).await?;
+    let matured =
+        slice.matured.iter().map(|(account, contract)| (*account, contract.as_ref())).collect::<Vec<_>>();
+    save(tx, next, &matured).await
+}
+
+/// Reads time deposits as of the end of a day.
+async fn read<'c>(
+    tx: &Transaction,
+    day: Date,
+    (after, through): (&str, &str),
+    catalog: &'c Catalog,
+) -> Result<Vec<TimeDeposit<'c>>, Failure> {
+    let rows = tx.query(CONTRACTS, &[&after, &through, &day]).await?;
+    let names = rows.iter().map(|row| row.try_get("paid_to")).collect::<Result<Vec<&str>, _>>()?;
+    let payees = account_refs(tx, &names).await?;
+    let mut deposits = Vec::with_capacity(rows.len());
+    for (row, payee) in rows.iter().zip(&names) {
+        let payee = payees
+            .get(*payee)
+            .ok_or_else(|| Failure::internal("a time deposit's payout account is missing"))?;
+        deposits.push(deposit(row, day, payee, catalog)?);
+    }
+    Ok(deposits)
+}
+
+fn deposit<'c>(
+    row: &Row,
+    day: Date,
+    payee: &AccountRef,
+    catalog: &'c Catalog,
+) -> Result<TimeDeposit<'c>, Failure> {
+    let contract = serde_json::from_value(row.try_get("contract")?)
+        .map_err(|error| Failure::internal(format!("malformed time deposit contract: {error}")))?;
+    let agreement = Agreement {
+        member: row.try_get("member")?,
+        cohort: row.try_get("cohort")?,
+        opened: row.try_get("opened_on")?,
+        version: row
+            .try_get::<_, i32>("product_version")?
+            .try_into()
+            .map_err(|_| Failure::internal("negative product version"))?,
+    };
+    let line = catalog.line(row.try_get("product")?)?;
+    let kind = |day: Date| -> Result<&'c ProductKind, Failure> {
+        // There are no terms before the opening day.
+        let terms =
+            line.terms(&agreement, day.max(agreement.opened)).map_err(|error| internal_error(&error))?;
+        Ok(terms.kind)
+    };
+    let before = day.yesterday().map_err(|error| internal_error(&error))?;
+    Ok(TimeDeposit {
+        account_ref: account_ref(row)?,
+        holding: contract,
+        kind: kind(day)?,
+        kind_before: kind(before)?,
+        paid_to: payee.clone(),
+    })
+}
+
+/// Stores contract versions effective from `since`, and closes the accounts without one.
+async fn save(
+    tx: &Transaction,
+    since: Date,
+    contract: &[(AccountNumber, Option<&Holding>)],
+) -> Result<(), Failure> {
+    if contract.is_empty() {
+        return Ok(());
+    }
+    let names = |filter: fn(Option<&Holding>) -> bool| -> Vec<String> {
+        let of = contract.iter().filter(|(_, contract)| filter(*contract));
+        of.map(|(account, _)| account.to_string()).collect()
+    };
+    let document =
+        |contract: &Holding| serde_json::to_value(contract).map_err(|error| internal_error(&error));
+    let documents: Vec<Option<Value>> =
+        contract.iter().map(|(_, contract)| contract.map(document).transpose()).collect::<Result<_, _>>()?;
+    tx.query(UPSERT, &[&names(|_| true), &since, &documents]).await?;
+    let ended = names(|contract| contract.is_none());
+    tx.query(CLOSE, &[&ended]).await?;
+    record_system_change(tx, &ended, "close").await
+}
+
+/// Stores new time deposits, given as (account, payout account, contract).
+pub(crate) async fn insert_contracts(
+    tx: &Transaction,
+    day: Date,
+    deposits: &[(AccountNumber, AccountNumber, Holding)],
+) -> Result<(), Failure> {
+    let (accounts, payees): (Vec<String>, Vec<String>) =
+        deposits.iter().map(|(account, from, _)| (account.to_string(), from.to_string())).unzip();
+    tx.query(INSERT_PAYEES, &[&accounts, &payees]).await?;
+    let contract: Vec<_> = deposits.iter().map(|(account, _, contract)| (*account, Some(contract))).collect();
+    save(tx, day, &contract).await
+}
+
+/// A time deposit's contract on the open day.
+pub(crate) struct CurrentContract<'c> {
+    pub(crate) deposit: TimeDeposit<'c>,
+    pub(crate) day: Date,
+    catalog: &'c Catalog,
+}
+
+impl<'c> CurrentContract<'c> {
+    /// Locks the deposit and its payout account, and reads the contract.
+    pub(crate) async fn lock(
+        tx: &Transaction,
+        account: AccountNumber,
+        catalog: &'c Catalog,
+    ) -> Result<Self, Failure> {
+        // One statement locks both accounts in number order, which prevents deadlocks.
+        let payee =
+            tx.query_opt(PAYEE, &[&account.to_string()]).await?.ok_or_else(|| account_not_found(account))?;
+        let (_, writer) =
+            LockedAccounts::lock(tx, &[account, parse_account_number(payee.try_get("paid_to")?)?], 0).await?;
+        // Read this before the contract: once the previous day is closed, all its changes are visible.
+        let closing = business_day::read(tx).await?.closing().is_some();
+        let current = Self::read(tx, account, writer.day(), catalog).await?;
+        let holidays = catalog.tables.holidays(current.day)?;
+        if closing
+            && current
+                .deposit
+                .is_maturity_pending(current.day, holidays)
+                .map_err(|error| internal_error(&error))?
+        {
+            let detail = "the deposit matures today and maturity processing is pending; retry later";
+            return Err(Failure::not_executed(Code::Overloaded, detail));
+        }
+        Ok(current)
+    }
+
+    /// Reads the contract without locking.
+    pub(crate) async fn read_today(
+        tx: &Transaction,
+        account: AccountNumber,
+        catalog: &'c Catalog,
+    ) -> Result<Self, Failure> {
+        Self::read(tx, account, business_day::read(tx).await?.open(), catalog).await
+    }
+
+    async fn read(
+        tx: &Transaction,
+        account: AccountNumber,
+        day: Date,
+        catalog: &'c Catalog,
+    ) -> Result<Self, Failure> {
+        let (after, through) = bounds_of(account);
+        let deposits = read(tx, day, (&after, &through), catalog).await?;
+        let mut deposit = deposits.into_iter().next().ok_or_else(|| account_not_found(account))?;
+        deposit.holding = deposit.holding.on(day);
+        Ok(Self { deposit, day, catalog })
+    }
+
+    /// Replaces the contract and writes the instruction's postings.
+    pub(crate) async fn change(
+        &self,
+        tx: &Transaction,
+        contract: Option<&Holding>,
+        postings: &[Posting],
+        text: &str,
+    ) -> Result<(), Failure> {
+        post_instruction(tx, postings, &[&self.deposit.account_ref, &self.deposit.paid_to], text).await?;
+        save(tx, self.day, &[(self.deposit.account_ref.account, contract)]).await
+    }
+
+    /// Stores a contract with a new or cancelled withdrawal notice.
+    pub(crate) async fn amend(&self, tx: &Transaction, contract: &Holding) -> Result<(), Failure> {
+        let (rates, rules) = (&self.catalog.rates, accounting_rules()?);
+        let postings =
+            self.deposit.adjust_accrual(Some(contract), 0, self.day, rates, rules).map_err(rule_failure)?;
+        self.change(tx, Some(contract), &postings, "notice").await
+    }
+}
+
+/// Maps a business rule violation to a rejection, and any other error to an internal failure.
+pub(crate) fn rule_failure(why: ProcessingError) -> Failure {
+    match why {
+        ProcessingError::Rule(error) => Failure::rejected(Code::Rejected, error.to_string()),
+        why => internal_error(&why),
+    }
+}

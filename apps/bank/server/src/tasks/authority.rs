@@ -1,0 +1,230 @@
+//! The authority that each task requires: the resources it touches, additional scopes, and the officer limit that applies.
+
+use dujiang_bank_domain::controls::duties::Duty;
+use dujiang_bank_domain::controls::limits::{Role, TransactionType};
+use dujiang_bank_domain::parties::state::LifecycleTransition;
+use dujiang_bank_domain::{BankCode, Money};
+use dujiang_sdk::{Code, Failure, Transaction};
+use tokio_postgres::Row;
+use tokio_postgres::types::ToSql;
+
+use super::task::Task;
+use crate::common::chart::CENTRE;
+use crate::common::errors::{account_not_found, forbidden};
+use crate::common::rows::{currency_of, parse_account_number};
+use crate::operations::lending::credit_lines::OpenCreditLine;
+use crate::operations::lending::disbursement::DisburseLoan;
+use crate::operations::staff::{self, LOCK_STAFF, OfficerChange};
+use crate::policy::lookup;
+use crate::policy::principal::{Mode, Principal, PrincipalType, Resource};
+use crate::policy::scope::Scope;
+
+const PAYEE: &str = "SELECT to_account FROM postings WHERE posting = $1 AND kind = 'transfer'";
+const PRINCIPAL: &str = "SELECT abs(balance_minor) AS minor, currency FROM accounts WHERE account = $1";
+/// Locks the account so that the balance cannot grow between the limit check and execution.
+const BALANCE: &str =
+    "SELECT balance_minor AS minor, currency FROM accounts WHERE account = $1 FOR NO KEY UPDATE";
+const BLOCKED: &str = "
+    SELECT coalesce(account_blocks.amount_minor, balance_minor) AS minor, currency
+    FROM account_blocks JOIN accounts USING (account) WHERE account = $1 AND block = $2";
+const POSTED: &str = "SELECT amount_minor AS minor, currency FROM postings WHERE posting = $1";
+const IN_SUSPENSE: &str = "SELECT amount_minor AS minor, currency FROM suspense WHERE item = $1";
+
+/// The authority that an officer needs for a task.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Authority {
+    /// An amount, checked against the member's limits.
+    Amount(TransactionType, Money),
+    /// A duty, checked against the role alone.
+    Duty(Duty),
+}
+
+/// A row's amount, at least one minor unit so that limits also apply to blocking an empty account.
+fn amount(row: &Row) -> Result<Money, Failure> {
+    Ok(Money::new(row.try_get::<_, i64>("minor")?.max(1), currency_of(row)?))
+}
+
+/// Looks up the amount to which limits apply.
+async fn authority_from_row(
+    tx: &Transaction,
+    business: TransactionType,
+    sql: &'static str,
+    id: &(dyn ToSql + Sync),
+    missing: Failure,
+) -> Result<Authority, Failure> {
+    let row = tx.query_opt(sql, &[id]).await?.ok_or(missing)?;
+    Ok(Authority::Amount(business, amount(&row)?))
+}
+
+impl Task {
+    /// The scope that a privileged field requires in addition to the endpoint's.
+    pub(crate) fn additional_scope(&self) -> Option<Scope> {
+        match self {
+            Self::Deposit { value_day, .. }
+            | Self::Withdrawal { value_day, .. }
+            | Self::Transfer { value_day, .. } => value_day.map(|_| Scope::Corrections),
+            Self::Opening(opening) => opening.is_privileged().then_some(Scope::Credit),
+            Self::AccountStep { to, .. } => to.map(|_| Scope::Payments),
+            Self::Relation { relation, .. } => relation.holder_customer.is_some().then_some(Scope::Payments),
+            _ => None,
+        }
+    }
+
+    /// True if the task can release more than its assessed amount, such as unsettled interest or an
+    /// overdraft.
+    pub(crate) fn always_needs_checker(&self) -> bool {
+        match self {
+            Self::Lift { .. } | Self::AccountStep { to: Some(_), .. } => true,
+            Self::Opening(opening) => opening.interest_to.is_some(),
+            _ => false,
+        }
+    }
+
+    /// Fails with `identity.forbidden` unless the principal reaches every resource that the task names.
+    pub(crate) async fn authorize(&self, tx: &Transaction, principal: &Principal) -> Result<(), Failure> {
+        let (kind, object) = self.object();
+        let mut resources = vec![match self {
+            Self::Officer(_) | Self::Limits { .. } if principal.kind() != PrincipalType::Officer => {
+                self.require_bootstrap(tx).await?;
+                Resource::Member(CENTRE)
+            }
+            Self::Officer(OfficerChange { member, .. }) | Self::Limits { member, .. } => {
+                Resource::Member(if staff::is_self_managed(tx, member).await? { member } else { CENTRE })
+            }
+            Self::Voucher { member, .. } | Self::VoucherReversal { member, .. } => Resource::Member(member),
+            _ if kind == "customer" => Resource::Customer(&object),
+            _ if kind == "account" => Resource::Account(parse_account_number(&object)?),
+            // The catalog, the list of members and the business day apply to the whole group.
+            _ => Resource::Member(CENTRE),
+        }];
+        match self {
+            Self::Customer { member: Some(member), .. } => resources.push(Resource::Member(member)),
+            Self::Opening(opening) => {
+                // Customers choose their member; staff open accounts only at their own.
+                resources.extend(principal.member().map(|_| Resource::Member(&opening.member)));
+                resources.extend(opening.interest_to.map(Resource::Account));
+            }
+            // Reversing a transfer debits its payee.
+            Self::Reversal { posting, .. } => {
+                if let Some(row) = tx.query_opt(PAYEE, &[posting]).await? {
+                    resources.push(Resource::Account(parse_account_number(row.try_get(0)?)?));
+                }
+            }
+            _ => {}
+        }
+        for resource in resources {
+            lookup::authorize(tx, principal, Mode::Write, resource).await?;
+        }
+        Ok(())
+    }
+
+    /// A channel changes staff only until the centre can apply maker-checker itself.
+    async fn require_bootstrap(&self, tx: &Transaction) -> Result<(), Failure> {
+        tx.query(LOCK_STAFF, &[]).await?;
+        let is_head = matches!(self, Self::Officer(change) if change.member == CENTRE && change.role == Role::HeadOffice);
+        if is_head && !staff::is_self_managed(tx, CENTRE).await? {
+            return Ok(());
+        }
+        Err(forbidden(
+            "a channel registers only the first two head_office officers of member 0000; use an officer's token",
+        ))
+    }
+
+    /// Determines the authority that the task needs.
+    pub(crate) async fn authority(&self, tx: &Transaction) -> Result<Authority, Failure> {
+        let no_posting = || Failure::rejected(BankCode::PostingNotFound, "the posting was not found");
+        match self {
+            Self::Deposit { amount, .. } | Self::Suspense { amount, .. } => {
+                Ok(Authority::Amount(TransactionType::CashDeposit, *amount))
+            }
+            Self::Withdrawal { amount, .. } => {
+                Ok(Authority::Amount(TransactionType::CashWithdrawal, *amount))
+            }
+            Self::Loan(DisburseLoan { amount, .. })
+            | Self::Draw { amount, .. }
+            | Self::CreditLine(OpenCreditLine { limit: amount, .. }) => {
+                Ok(Authority::Amount(TransactionType::Credit, *amount))
+            }
+            Self::Opening(opening) => Ok(match opening.overdraft() {
+                Some(amount) => Authority::Amount(TransactionType::Credit, amount),
+                None => Authority::Duty(Duty::Accounts),
+            }),
+            Self::Transfer { amount, .. }
+            | Self::Exchange { amount, .. }
+            | Self::Payment { amount, .. }
+            | Self::TimeDeposit { amount, .. }
+            | Self::TimeDepositWithdrawal { amount: Some(amount), .. }
+            | Self::Repayment { amount, .. }
+            | Self::EarlyRepayment { principal: Some(amount), .. } => {
+                Ok(Authority::Amount(TransactionType::Transfer, *amount))
+            }
+            Self::TimeDepositWithdrawal { account, amount: None }
+            | Self::EarlyRepayment { loan: account, principal: None } => {
+                authority_from_row(
+                    tx,
+                    TransactionType::Transfer,
+                    PRINCIPAL,
+                    &account.to_string(),
+                    account_not_found(*account),
+                )
+                .await
+            }
+            Self::Voucher { member, voucher } => {
+                Ok(Authority::Amount(TransactionType::Voucher, voucher.total(member)?))
+            }
+            Self::Reversal { posting, .. } | Self::VoucherReversal { posting, .. } => {
+                authority_from_row(tx, TransactionType::Reversal, POSTED, posting, no_posting()).await
+            }
+            Self::Block { amount: Some(amount), .. } => {
+                Ok(Authority::Amount(TransactionType::Block, *amount))
+            }
+            Self::Block { account, .. } => {
+                authority_from_row(
+                    tx,
+                    TransactionType::Block,
+                    BALANCE,
+                    &account.to_string(),
+                    account_not_found(*account),
+                )
+                .await
+            }
+            Self::Lift { account, block, .. } => {
+                let row = tx.query_opt(BLOCKED, &[&account.to_string(), block]).await?;
+                let missing = || Failure::rejected(Code::NotFound, format!("block {block} was not found"));
+                Ok(Authority::Amount(TransactionType::Block, amount(&row.ok_or_else(missing)?)?))
+            }
+            Self::AccountStep { account, step: LifecycleTransition::Close, to: Some(_), .. } => {
+                authority_from_row(
+                    tx,
+                    TransactionType::Transfer,
+                    BALANCE,
+                    &account.to_string(),
+                    account_not_found(*account),
+                )
+                .await
+            }
+            Self::AccountStep { .. } | Self::Notice { .. } => Ok(Authority::Duty(Duty::Accounts)),
+            Self::Relation { relation, .. } if relation.kind != "beneficial_owner" => {
+                Ok(Authority::Duty(Duty::Mandates))
+            }
+            Self::Customer { .. }
+            | Self::Document { .. }
+            | Self::Relation { .. }
+            | Self::RelationEnd { .. }
+            | Self::CustomerStep { .. } => Ok(Authority::Duty(Duty::Customers)),
+            Self::WriteOff { .. } => Ok(Authority::Duty(Duty::WriteOffs)),
+            Self::SuspenseRelease { item, to, .. } => {
+                let business =
+                    if to.is_some() { TransactionType::Transfer } else { TransactionType::CashWithdrawal };
+                authority_from_row(tx, business, IN_SUSPENSE, item, no_posting()).await
+            }
+            Self::ProductVersion { .. }
+            | Self::ProductLaunch { .. }
+            | Self::Rate { .. }
+            | Self::Table { .. }
+            | Self::ExchangeRate { .. } => Ok(Authority::Duty(Duty::Catalog)),
+            Self::Member { .. } | Self::Officer(_) | Self::Limits { .. } => Ok(Authority::Duty(Duty::Staff)),
+            Self::CutOff { .. } => Ok(Authority::Duty(Duty::BusinessDay)),
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! Reads officers' orders: submitted tasks with their approval state.
+
+use dujiang_bank_domain::controls::limits::Role;
+use dujiang_bank_domain::parties::mask;
+use dujiang_bank_domain::{AccountNumber, Money};
+use dujiang_sdk::{Code, Failure, StoredResponse, Transaction, TransactionBody, Unit};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio_postgres::Row;
+use utoipa::ToSchema;
+use uuid::Uuid;
+
+use crate::common::errors::{forbidden, internal_error};
+use crate::common::rows::{currency_of, enum_from_text, text_enum};
+
+/// Maximum orders listed; checkers work from the oldest.
+const LIST_MAX: i64 = 500;
+
+macro_rules! orders {
+    ($which:literal) => {
+        concat!(
+            "SELECT id, member, maker, task, amount_minor, currency, required_role, checker, expires_at, response, created_at, ",
+            "CASE WHEN state = 'pending' AND expires_at <= now() THEN 'expired' ELSE state END AS state ",
+            "FROM officer_orders WHERE ",
+            $which
+        )
+    };
+}
+
+const FIND: &str = orders!("id = $1");
+pub(super) const LOCK: &str = orders!("id = $1 FOR NO KEY UPDATE");
+const PENDING: &str = orders!(
+    "state = 'pending' AND expires_at > now() AND member = coalesce($2, member) ORDER BY id LIMIT $1"
+);
+
+text_enum! {
+    /// The state of an officer's order.
+    pub(crate) OrderState {
+        /// Awaiting a checker.
+        Pending = "pending",
+        /// Executed.
+        Done = "done",
+        /// Rejected or withdrawn.
+        Rejected = "rejected",
+        /// Not approved in time.
+        Expired = "expired",
+    }
+}
+
+/// A task submitted by an officer, with its approval state.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+pub(crate) struct OfficerOrder {
+    /// ID.
+    pub(super) order: Uuid,
+    /// Current state.
+    pub(super) state: OrderState,
+    /// URL path of the order; append `/approval` or `/rejection` to review it.
+    pub(crate) location: String,
+    /// The requested task.
+    #[schema(value_type = Object)]
+    task: Value,
+    /// The amount to which limits apply.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    amount: Option<Money>,
+    /// The member of maker and checker.
+    pub(super) member: String,
+    /// The submitting officer.
+    pub(super) maker: String,
+    /// The lowest role that may approve; absent if no approval was needed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub(super) required_role: Option<Role>,
+    /// The approving or rejecting officer.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    checker: Option<String>,
+    /// Submission time.
+    #[schema(value_type = String, format = DateTime)]
+    created_at: Timestamp,
+    /// Approval deadline.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    expires_at: Option<Timestamp>,
+    /// The task's response body, once executed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Object>)]
+    response: Option<Value>,
+}
+
+/// An outcome's body as JSON.
+pub(crate) fn response_body(outcome: &StoredResponse) -> Result<Value, Failure> {
+    serde_json::from_str(outcome.body()).map_err(|error| internal_error(&error))
+}
+
+impl OfficerOrder {
+    pub(super) fn from_row(row: &Row, unit: &Unit) -> Result<Self, Failure> {
+        let order: Uuid = row.try_get("id")?;
+        // Any account number in the unit's slots routes to it.
+        let any = unit.first_slot().and_then(|slot| AccountNumber::new(slot, 0));
+        let any = any.ok_or_else(|| Failure::internal("the unit owns no slot"))?;
+        let amount: Option<i64> = row.try_get("amount_minor")?;
+        let mut task: Value = row.try_get("task")?;
+        if let Some(Value::String(number)) = task.pointer_mut("/relation/holder/document/number") {
+            *number = mask::number(number);
+        }
+        Ok(Self {
+            order,
+            state: OrderState::parse(row.try_get("state")?)?,
+            location: format!("/v1/accounts/{any}/orders/{order}"),
+            task,
+            amount: amount.map(|minor| Ok::<_, Failure>(Money::new(minor, currency_of(row)?))).transpose()?,
+            member: row.try_get("member")?,
+            maker: row.try_get("maker")?,
+            required_role: row
+                .try_get::<_, Option<&str>>("required_role")?
+                .map(enum_from_text)
+                .transpose()?,
+            checker: row.try_get("checker")?,
+            created_at: row.try_get("created_at")?,
+            expires_at: row.try_get("expires_at")?,
+            response: row.try_get("response")?,
+        })
+    }
+
+    pub(crate) async fn read(tx: &Transaction, unit: &Unit, order: Uuid) -> Result<Self, Failure> {
+        Self::from_row(&tx.query_opt(FIND, &[&order]).await?.ok_or_else(|| order_not_found(order))?, unit)
+    }
+}
+
+pub(super) fn order_not_found(order: Uuid) -> Failure {
+    Failure::rejected(Code::NotFound, format!("the unit has no order {order}"))
+}
+
+/// Reads an order.
+pub(crate) struct GetOrder<'a> {
+    pub(crate) unit: &'a Unit,
+    /// Only this member's orders are visible.
+    pub(crate) member: Option<&'a str>,
+    pub(crate) order: Uuid,
+}
+
+impl TransactionBody for GetOrder<'_> {
+    type Output = OfficerOrder;
+    async fn run(&self, tx: &Transaction) -> Result<OfficerOrder, Failure> {
+        let order = OfficerOrder::read(tx, self.unit, self.order).await?;
+        if self.member.is_some_and(|member| member != order.member) {
+            return Err(forbidden("the order belongs to another member"));
+        }
+        Ok(order)
+    }
+}
+
+/// Lists pending orders, oldest first.
+pub(crate) struct ListOrders<'a> {
+    pub(crate) unit: &'a Unit,
+    /// Only this member's orders are listed.
+    pub(crate) member: Option<&'a str>,
+}
+
+impl TransactionBody for ListOrders<'_> {
+    type Output = Vec<OfficerOrder>;
+    async fn run(&self, tx: &Transaction) -> Result<Vec<OfficerOrder>, Failure> {
+        let rows = tx.query(PENDING, &[&LIST_MAX, &self.member]).await?;
+        rows.iter().map(|row| OfficerOrder::from_row(row, self.unit)).collect()
+    }
+}

@@ -1,0 +1,181 @@
+//! The maker's side of maker-checker: executes a task within the caller's authority, or queues it for
+//! approval.
+//!
+//! An officer is identified by the `member` and `sub` claims; the role comes from the bank's register.
+
+use dujiang_bank_domain::Money;
+use dujiang_bank_domain::controls::limits::{
+    Channel, Decision, LimitRequest, Limits, Officer, Role, TransactionType,
+};
+use dujiang_sdk::{Failure, StoredResponse, Transaction, TransactionBody, UnitContext};
+use http::StatusCode;
+use jiff::civil::Date;
+use uuid::Uuid;
+
+use super::authority::Authority;
+use super::journaling::{self, Initiator};
+use super::officers::active_officer;
+use super::orders::{OfficerOrder, response_body};
+use super::task::Task;
+use crate::common::business_day::open_day;
+use crate::common::errors::{forbidden, internal_error};
+use crate::common::rows::enum_to_text;
+use crate::operations::staff;
+use crate::policy::principal::{Mode, Principal, PrincipalType};
+
+/// Long enough to span a weekend.
+const APPROVAL_TTL_HOURS: i32 = 72;
+
+const UNCHECKED_TODAY: &str = "
+    SELECT coalesce(sum(amount_minor), 0)::bigint AS minor FROM officer_orders
+    WHERE member = $1 AND maker = $2 AND day = $3 AND business = $4 AND currency = $5 AND required_role IS NULL";
+const INSERT_ORDER: &str = "
+    INSERT INTO officer_orders (id, member, maker, task, business, amount_minor, currency, day, state, required_role, expires_at, response)
+    VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, now() + $11::integer * interval '1 hour', $12)";
+
+/// Authorizes a task, then executes it or queues it for approval.
+pub(crate) struct SubmitTask<'a> {
+    pub(crate) context: &'a UnitContext,
+    pub(crate) principal: &'a Principal,
+    pub(crate) task: &'a Task,
+    pub(crate) key: &'a str,
+}
+
+impl TransactionBody for SubmitTask<'_> {
+    type Output = StoredResponse;
+    async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
+        if let Some(scope) = self.task.additional_scope() {
+            self.principal.require(scope).map_err(Failure::Rejected)?;
+        }
+        if self.principal.kind() != PrincipalType::Officer {
+            self.task.authorize(tx, self.principal).await?;
+            let done = Box::pin(self.task.execute(tx, self.context, self.principal, self.key, None));
+            return journaling::journaled(tx, self.task, Initiator::Client(self.principal), done).await;
+        }
+        let officer = active_officer(tx, self.principal, Mode::Write).await?;
+        self.task.authorize(tx, self.principal).await?;
+        let new_order = NewOrder::assess(tx, &officer, self.task).await?;
+        match new_order.decide(tx).await? {
+            Decision::Denied(error) => Err(forbidden(error)),
+            Decision::NeedsChecker(role) => {
+                let order = new_order.insert(tx, Some(role), None).await?;
+                let pending = OfficerOrder::read(tx, self.context.unit(), order).await?;
+                StoredResponse::json(StatusCode::ACCEPTED, &pending)
+            }
+            Decision::Allowed => {
+                let initiator = Initiator::Officer { maker: &officer, checker: None };
+                let done = Box::pin(self.task.execute(
+                    tx,
+                    self.context,
+                    self.principal,
+                    self.key,
+                    Some(&officer.id),
+                ));
+                let outcome = journaling::journaled(tx, self.task, initiator, done).await?;
+                new_order.insert(tx, None, Some(&outcome)).await?;
+                Ok(outcome)
+            }
+        }
+    }
+}
+
+/// An officer's order before it is stored.
+pub(super) struct NewOrder<'a> {
+    officer: &'a Officer,
+    task: &'a Task,
+    authority: Authority,
+    /// The business day of submission.
+    day: Date,
+}
+
+impl<'a> NewOrder<'a> {
+    /// Assesses a task that the access policy has already authorized.
+    pub(super) async fn assess(
+        tx: &Transaction,
+        officer: &'a Officer,
+        task: &'a Task,
+    ) -> Result<Self, Failure> {
+        let day = match task {
+            // A cut-off waits for everyone holding the day open, so it must not hold it itself.
+            Task::CutOff { day } => *day,
+            // Lock order: the day before the journal.
+            _ => open_day(tx).await?,
+        };
+        Ok(Self { officer, task, authority: task.authority(tx).await?, day })
+    }
+
+    /// Decides whether the officer may act alone, needs a checker or is denied.
+    pub(super) async fn decide(&self, tx: &Transaction) -> Result<Decision, Failure> {
+        let decision = self.decide_by_authority(tx).await?;
+        if decision == Decision::Allowed && self.task.always_needs_checker() {
+            return Ok(Decision::NeedsChecker(self.officer.role.max(Role::SeniorTeller)));
+        }
+        Ok(decision)
+    }
+
+    async fn decide_by_authority(&self, tx: &Transaction) -> Result<Decision, Failure> {
+        let member = self.officer.member.as_str();
+        let (business, amount) = match self.authority {
+            Authority::Duty(duty) => return Ok(duty.decide(self.officer.role)),
+            Authority::Amount(business, amount) => (business, amount),
+        };
+        let limits = Limits::new(staff::limits(tx, member).await?)
+            .map_err(|error| Failure::internal(format!("limits of {member}: {error}")))?;
+        let (name, currency) = (enum_to_text(&business)?, amount.currency.code());
+        let row =
+            tx.query_one(UNCHECKED_TODAY, &[&member, &self.officer.id, &self.day, &name, &currency]).await?;
+        let today: i64 = row.try_get("minor")?;
+        let member = self.officer.member.clone();
+        Ok(limits.decide(
+            self.officer,
+            &LimitRequest { business, channel: Channel::Counter, amount, member },
+            today,
+        ))
+    }
+
+    /// Stores the order as executed or pending, and returns its ID.
+    async fn insert(
+        &self,
+        tx: &Transaction,
+        required_role: Option<Role>,
+        done: Option<&StoredResponse>,
+    ) -> Result<Uuid, Failure> {
+        let (business, amount): (Option<TransactionType>, Option<Money>) = match self.authority {
+            Authority::Duty(_) => (None, None),
+            Authority::Amount(business, amount) => (Some(business), Some(amount)),
+        };
+        let business = business.as_ref().map(enum_to_text).transpose()?;
+        let (minor, currency) =
+            (amount.map(|amount| amount.minor), amount.map(|amount| amount.currency.code()));
+        let state = if required_role.is_some() { "pending" } else { "done" };
+        let ttl_hours = required_role.map(|_| APPROVAL_TTL_HOURS);
+        let required_role = required_role.as_ref().map(enum_to_text).transpose()?;
+        // A pending task is stored in full for later execution; an executed one is redacted.
+        let task = match done {
+            None => serde_json::to_value(self.task).map_err(|error| internal_error(&error))?,
+            Some(_) => self.task.redacted()?,
+        };
+        let response = done.map(response_body).transpose()?;
+        let (member, maker) = (self.officer.member.as_str(), &self.officer.id);
+        let id = Uuid::now_v7();
+        tx.query(
+            INSERT_ORDER,
+            &[
+                &id,
+                &member,
+                maker,
+                &task,
+                &business,
+                &minor,
+                &currency,
+                &self.day,
+                &state,
+                &required_role,
+                &ttl_hours,
+                &response,
+            ],
+        )
+        .await?;
+        Ok(id)
+    }
+}

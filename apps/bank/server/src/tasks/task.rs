@@ -1,0 +1,411 @@
+//! Serializable business commands, which execute identically whether run at once or after approval.
+
+use dujiang_bank_domain::controls::limits::Rule;
+use dujiang_bank_domain::parties::party_state::PartyTransition;
+use dujiang_bank_domain::parties::state::{BlockReason, BlockScope, LifecycleTransition};
+use dujiang_bank_domain::rules::product::Product;
+use dujiang_bank_domain::{AccountNumber, Money};
+use dujiang_sdk::{Failure, StoredResponse, Transaction, TransactionBody, UnitContext};
+use jiff::civil::Date;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use crate::common::broadcast::PeerUnits;
+use crate::common::errors::internal_error;
+use crate::engine::instruction::{InstructionKind, PostingInstruction};
+use crate::engine::payee::Payee;
+use crate::engine::unbatched::UnbatchedInstruction;
+use crate::operations::accounts::closure::CloseAccount;
+use crate::operations::accounts::opening::OpenAccount;
+use crate::operations::accounts::states::{ChangeAccountState, LiftBlock, PlaceBlock};
+use crate::operations::catalog::{
+    AddLaunch, AddVersion, AnnounceRate, AnnounceTable, LaunchRequest, RateRequest, TableRequest,
+};
+use crate::operations::customers::kyc::{
+    AddIdentityDocument, AddRelation, ChangeCustomerState, DocumentRequest, EndRelation, RelationRequest,
+};
+use crate::operations::customers::registration::PutCustomer;
+use crate::operations::cut_off::TakeCutOff;
+use crate::operations::exchange::conversion::ExchangeCurrency;
+use crate::operations::exchange::rates::{AnnounceExchangeRate, ExchangeRateRequest};
+use crate::operations::lending::credit_lines::{DrawCredit, OpenCreditLine};
+use crate::operations::lending::disbursement::DisburseLoan;
+use crate::operations::lending::repayment::{PrepayLoan, RepayLoan, WriteOffLoan};
+use crate::operations::members::MemberRequest;
+use crate::operations::payments::reversals::ReversePosting;
+use crate::operations::payments::suspense::{PlaceInSuspense, ReleaseSuspense};
+use crate::operations::staff::{self, OfficerChange, register_member};
+use crate::operations::time_deposits::{OpenTimeDeposit, SetNotice, WithdrawTimeDeposit};
+use crate::operations::vouchers::{PostVoucher, ReverseVoucher, VoucherRequest};
+use crate::policy::principal::Principal;
+
+/// A business command.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(tag = "task", rename_all = "snake_case")]
+pub(crate) enum Task {
+    /// Cash deposit.
+    Deposit { to: AccountNumber, amount: Money, text: String, value_day: Option<Date> },
+    /// Cash withdrawal.
+    Withdrawal { from: AccountNumber, amount: Money, text: String, value_day: Option<Date> },
+    /// Transfer between accounts of this bank.
+    Transfer { from: AccountNumber, to: AccountNumber, amount: Money, text: String, value_day: Option<Date> },
+    /// A payment to another bank.
+    Payment { from: AccountNumber, to: Payee, amount: Money, text: String },
+    /// A time deposit is opened from a current account.
+    TimeDeposit {
+        from: AccountNumber,
+        product: String,
+        amount: Money,
+        months: Option<u16>,
+        renews: Option<bool>,
+    },
+    /// A time deposit is withdrawn; in full if there is no amount.
+    TimeDepositWithdrawal { account: AccountNumber, amount: Option<Money> },
+    /// Notice of a withdrawal is given, or cancelled if `None`.
+    Notice { account: AccountNumber, notice: Option<(Money, Date)> },
+    /// Revolving credit is drawn.
+    Draw { account: AccountNumber, amount: Money },
+    /// An amount due on a loan is paid.
+    Repayment { loan: AccountNumber, amount: Money },
+    /// A loan is repaid early; in full if there is no amount.
+    EarlyRepayment { loan: AccountNumber, principal: Option<Money> },
+    /// A customer is registered or renamed.
+    Customer { customer: String, name: String, member: Option<String> },
+    /// A posting is reversed.
+    Reversal { account: AccountNumber, posting: Uuid, text: String },
+    /// An account block is placed.
+    Block {
+        account: AccountNumber,
+        scope: BlockScope,
+        reason: BlockReason,
+        note: String,
+        amount: Option<Money>,
+        until: Option<Date>,
+    },
+    /// A block is lifted.
+    Lift { account: AccountNumber, block: i32, reason: BlockReason },
+    /// An account changes state.
+    AccountStep { account: AccountNumber, step: LifecycleTransition, to: Option<AccountNumber>, text: String },
+    /// An account is opened.
+    Opening(Box<OpenAccount>),
+    /// A loan is disbursed.
+    Loan(DisburseLoan),
+    /// Revolving credit is opened.
+    CreditLine(OpenCreditLine),
+    /// A loan is written off.
+    WriteOff { loan: AccountNumber },
+    /// Cash is placed in suspense.
+    Suspense { account: AccountNumber, amount: Money, text: String },
+    /// A suspense item is credited or refunded.
+    SuspenseRelease { account: AccountNumber, item: Uuid, to: Option<AccountNumber>, text: String },
+    /// An identity document is added.
+    Document { customer: String, request: Box<DocumentRequest> },
+    /// A related party is added.
+    Relation { customer: String, relation: Box<RelationRequest> },
+    /// A relation is ended.
+    RelationEnd { customer: String, relation: i32, until: Date },
+    /// A customer changes state.
+    CustomerStep { customer: String, step: PartyTransition },
+    /// A version of a product is added.
+    ProductVersion { code: String, product: Box<Product> },
+    /// A version is launched, or its sale ended.
+    ProductLaunch { code: String, launch: LaunchRequest },
+    /// A rate is announced.
+    Rate { name: String, rate: RateRequest },
+    /// A table is announced.
+    Table { name: String, table: TableRequest },
+    /// A member is registered or renamed.
+    Member { member: String, request: MemberRequest },
+    /// An officer is registered or updated.
+    Officer(OfficerChange),
+    /// A member's authorization limits are replaced.
+    Limits { member: String, rules: Vec<Rule> },
+    /// A voucher is posted.
+    Voucher { member: String, voucher: Box<VoucherRequest> },
+    /// A voucher is reversed.
+    VoucherReversal { member: String, posting: Uuid, text: String },
+    /// Currency is exchanged.
+    Exchange { from: AccountNumber, to: AccountNumber, amount: Money, text: String },
+    /// A rate of exchange is announced.
+    ExchangeRate { name: String, rate: ExchangeRateRequest },
+    /// The open business day ends.
+    CutOff { day: Date },
+}
+
+impl Task {
+    /// The task that corresponds to a posting instruction.
+    pub(crate) fn from_instruction(instruction: &PostingInstruction, value_day: Option<Date>) -> Self {
+        let (amount, text) = (instruction.amount, instruction.text.clone());
+        match instruction.kind.clone() {
+            InstructionKind::Deposit { to } => Self::Deposit { to, amount, text, value_day },
+            InstructionKind::Withdrawal { from } => Self::Withdrawal { from, amount, text, value_day },
+            InstructionKind::Transfer { from, to, .. } => {
+                Self::Transfer { from, to, amount, text, value_day }
+            }
+            InstructionKind::Payment { from, to } => Self::Payment { from, to, amount, text },
+        }
+    }
+
+    /// The type and ID of the task's target.
+    pub(crate) fn object(&self) -> (&'static str, String) {
+        match self {
+            Self::Deposit { to: account, .. }
+            | Self::Withdrawal { from: account, .. }
+            | Self::Loan(DisburseLoan { deposit: account, .. })
+            | Self::CreditLine(OpenCreditLine { origin: account, .. })
+            | Self::Transfer { from: account, .. }
+            | Self::Exchange { from: account, .. }
+            | Self::Payment { from: account, .. }
+            | Self::TimeDeposit { from: account, .. }
+            | Self::TimeDepositWithdrawal { account, .. }
+            | Self::Notice { account, .. }
+            | Self::Draw { account, .. }
+            | Self::Repayment { loan: account, .. }
+            | Self::EarlyRepayment { loan: account, .. }
+            | Self::Reversal { account, .. }
+            | Self::Block { account, .. }
+            | Self::Lift { account, .. }
+            | Self::AccountStep { account, .. }
+            | Self::WriteOff { loan: account }
+            | Self::Suspense { account, .. }
+            | Self::SuspenseRelease { account, .. } => ("account", account.to_string()),
+            Self::Customer { customer, .. }
+            | Self::Document { customer, .. }
+            | Self::Relation { customer, .. }
+            | Self::RelationEnd { customer, .. }
+            | Self::CustomerStep { customer, .. } => ("customer", customer.clone()),
+            Self::Opening(opening) => ("customer", opening.customer.clone()),
+            Self::ProductVersion { code, .. } | Self::ProductLaunch { code, .. } => ("product", code.clone()),
+            Self::Rate { name, .. } | Self::ExchangeRate { name, .. } => ("rate", name.clone()),
+            Self::Table { name, .. } => ("table", name.clone()),
+            Self::Officer(change) => ("officer", format!("{}/{}", change.member, change.officer)),
+            Self::CutOff { day } => ("day", day.to_string()),
+            Self::Member { member, .. }
+            | Self::Limits { member, .. }
+            | Self::Voucher { member, .. }
+            | Self::VoucherReversal { member, .. } => ("member", member.clone()),
+        }
+    }
+
+    /// The action name in the journal; equal to the serde tag.
+    pub(crate) fn name(&self) -> &'static str {
+        match self {
+            Self::Deposit { .. } => "deposit",
+            Self::Withdrawal { .. } => "withdrawal",
+            Self::Transfer { .. } => "transfer",
+            Self::Payment { .. } => "payment",
+            Self::TimeDeposit { .. } => "time_deposit",
+            Self::TimeDepositWithdrawal { .. } => "time_deposit_withdrawal",
+            Self::Notice { .. } => "notice",
+            Self::Draw { .. } => "draw",
+            Self::Repayment { .. } => "repayment",
+            Self::EarlyRepayment { .. } => "early_repayment",
+            Self::Customer { .. } => "customer",
+            Self::Reversal { .. } => "reversal",
+            Self::Block { .. } => "block",
+            Self::Lift { .. } => "lift",
+            Self::AccountStep { .. } => "account_step",
+            Self::Opening(_) => "opening",
+            Self::Loan(_) => "loan",
+            Self::CreditLine(_) => "credit_line",
+            Self::WriteOff { .. } => "write_off",
+            Self::Suspense { .. } => "suspense",
+            Self::SuspenseRelease { .. } => "suspense_release",
+            Self::Document { .. } => "document",
+            Self::Relation { .. } => "relation",
+            Self::RelationEnd { .. } => "relation_end",
+            Self::CustomerStep { .. } => "customer_step",
+            Self::ProductVersion { .. } => "product_version",
+            Self::ProductLaunch { .. } => "product_launch",
+            Self::Rate { .. } => "rate",
+            Self::Table { .. } => "table",
+            Self::Member { .. } => "member",
+            Self::Officer(_) => "officer",
+            Self::Limits { .. } => "limits",
+            Self::Voucher { .. } => "voucher",
+            Self::VoucherReversal { .. } => "voucher_reversal",
+            Self::Exchange { .. } => "exchange",
+            Self::ExchangeRate { .. } => "exchange_rate",
+            Self::CutOff { .. } => "cut_off",
+        }
+    }
+
+    /// True if the task is journaled for every principal: it changes a state, grants access or posts a
+    /// voucher.
+    pub(crate) fn is_always_journaled(&self) -> bool {
+        matches!(
+            self,
+            Self::Block { .. }
+                | Self::Lift { .. }
+                | Self::AccountStep { .. }
+                | Self::WriteOff { .. }
+                | Self::Document { .. }
+                | Self::Relation { .. }
+                | Self::RelationEnd { .. }
+                | Self::Officer(_)
+                | Self::CustomerStep { .. }
+                | Self::Voucher { .. }
+                | Self::VoucherReversal { .. }
+        )
+    }
+
+    /// The form retained after execution, without product definitions and personal data, which have their own
+    /// tables.
+    pub(crate) fn redacted(&self) -> Result<Value, Failure> {
+        let name = self.name();
+        Ok(match self {
+            Self::ProductVersion { code, .. } => json!({"task": name, "code": code}),
+            Self::Document { customer, request } => {
+                json!({"task": name, "customer": customer, "document": request.document.masked()})
+            }
+            Self::Relation { customer, relation } => {
+                json!({"task": name, "customer": customer, "kind": relation.kind})
+            }
+            _ => serde_json::to_value(self).map_err(|error| internal_error(&error))?,
+        })
+    }
+
+    /// Executes the task under an unused idempotency key.
+    pub(crate) async fn execute(
+        &self,
+        tx: &Transaction,
+        context: &UnitContext,
+        principal: &Principal,
+        key: &str,
+        officer: Option<&str>,
+    ) -> Result<StoredResponse, Failure> {
+        let peers = || PeerUnits::of(context);
+        let post = |kind, amount, text, value_day| {
+            post(tx, PostingInstruction::new(key, kind, amount, text), value_day)
+        };
+        match self {
+            &Self::Deposit { to, amount, ref text, value_day } => {
+                post(InstructionKind::Deposit { to }, amount, text, value_day).await
+            }
+            &Self::Withdrawal { from, amount, ref text, value_day } => {
+                post(InstructionKind::Withdrawal { from }, amount, text, value_day).await
+            }
+            &Self::Transfer { from, to, amount, ref text, value_day } => {
+                let same_unit = context.unit().owns(to.slot());
+                post(InstructionKind::Transfer { from, to, same_unit }, amount, text, value_day).await
+            }
+            &Self::Payment { from, ref to, amount, ref text } => {
+                post(InstructionKind::Payment { from, to: to.clone() }, amount, text, None).await
+            }
+            &Self::TimeDeposit { from, ref product, amount, months, renews } => {
+                OpenTimeDeposit { from, product, amount, months, renews }.run(tx).await
+            }
+            &Self::TimeDepositWithdrawal { account, amount } => {
+                WithdrawTimeDeposit { account, amount }.run(tx).await
+            }
+            &Self::Notice { account, notice } => SetNotice { account, notice }.run(tx).await,
+            &Self::Draw { account, amount } => DrawCredit { account, amount }.run(tx).await,
+            &Self::Repayment { loan, amount } => RepayLoan { loan, amount }.run(tx).await,
+            &Self::EarlyRepayment { loan, principal } => PrepayLoan { loan, principal }.run(tx).await,
+            Self::Customer { customer, name, member } => {
+                PutCustomer { customer, name, member: member.as_deref() }.run(tx).await
+            }
+            Self::Reversal { account, posting, text } => {
+                ReversePosting { account: *account, posting: *posting, text, key, principal }.run(tx).await
+            }
+            Self::Block { account, scope, reason, note, amount, until } => {
+                let (account, scope, reason) = (*account, *scope, *reason);
+                PlaceBlock { account, scope, reason, note, amount: *amount, until: *until, officer }
+                    .run(tx)
+                    .await
+            }
+            Self::Lift { account, block, reason } => {
+                LiftBlock { account: *account, block: *block, reason: *reason, officer }.run(tx).await
+            }
+            Self::AccountStep { account, step: LifecycleTransition::Close, to, text } => {
+                CloseAccount { account: *account, to: *to, text, key }.run(tx).await
+            }
+            Self::AccountStep { account, step, .. } => {
+                ChangeAccountState { account: *account, step: *step }.run(tx).await
+            }
+            Self::Opening(opening) => opening.run(tx).await,
+            Self::Loan(loan) => loan.run(tx).await,
+            Self::CreditLine(credit) => credit.run(tx).await,
+            Self::WriteOff { loan } => WriteOffLoan(*loan).run(tx).await,
+            Self::Suspense { account, amount, text } => {
+                PlaceInSuspense { account: *account, amount: *amount, text, key }.run(tx).await
+            }
+            Self::SuspenseRelease { account, item, to, text } => {
+                ReleaseSuspense { account: *account, item: *item, to: *to, text, key }.run(tx).await
+            }
+            Self::Document { customer, request: shown } => {
+                AddIdentityDocument { customer, request: shown }.run(tx).await
+            }
+            Self::Relation { customer, relation } => {
+                AddRelation { customer, request: relation }.run(tx).await
+            }
+            Self::RelationEnd { customer, relation, until } => {
+                EndRelation { customer, relation: *relation, until: *until }.run(tx).await
+            }
+            Self::CustomerStep { customer, step } => {
+                ChangeCustomerState { customer, step: *step }.run(tx).await
+            }
+            Self::ProductVersion { code, product } => {
+                AddVersion { code, product, peers: peers() }.run(tx).await
+            }
+            Self::ProductLaunch { code, launch } => {
+                AddLaunch { code, request: launch, peers: peers() }.run(tx).await
+            }
+            Self::Rate { name, rate } => AnnounceRate { name, request: rate, peers: peers() }.run(tx).await,
+            Self::Table { name, table } => {
+                AnnounceTable { name, request: table, peers: peers() }.run(tx).await
+            }
+            Self::Member { member, request } => register_member(tx, member, request, &peers()).await,
+            Self::Officer(change) => change.apply(tx, &peers()).await,
+            Self::Limits { member, rules } => staff::set_limits(tx, member, rules, &peers()).await,
+            Self::Voucher { member, voucher } => PostVoucher { member, voucher, key }.run(tx).await,
+            Self::VoucherReversal { member, posting, text } => {
+                ReverseVoucher { member, posting: *posting, text, key }.run(tx).await
+            }
+            Self::Exchange { from, to, amount, text } => {
+                ExchangeCurrency { from: *from, to: *to, amount: *amount, text, key }.run(tx).await
+            }
+            Self::ExchangeRate { name, rate } => {
+                AnnounceExchangeRate { name, request: rate, peers: peers() }.run(tx).await
+            }
+            Self::CutOff { day } => TakeCutOff { day: *day }.run(tx).await,
+        }
+    }
+}
+
+async fn post(
+    tx: &Transaction,
+    instruction: PostingInstruction,
+    value_day: Option<Date>,
+) -> Result<StoredResponse, Failure> {
+    UnbatchedInstruction { instruction: &instruction, value_day }.run(tx).await
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_api::Slot;
+    use dujiang_bank_domain::Currency;
+
+    use super::*;
+
+    #[test]
+    fn round_trips_through_json() {
+        let account = AccountNumber::new(Slot::new(1).unwrap(), 7).unwrap();
+        let amount = Money::new(1, Currency::CNY);
+        let text = String::from("for Li");
+        let tasks = [
+            Task::Deposit { to: account, amount, text: text.clone(), value_day: None },
+            Task::Lift { account, block: 1, reason: BlockReason::Authority },
+            Task::AccountStep { account, step: LifecycleTransition::Close, to: Some(account), text },
+            Task::WriteOff { loan: account },
+            Task::Limits { member: "0001".into(), rules: Vec::new() },
+            Task::CutOff { day: Date::constant(2026, 3, 20) },
+        ];
+        for task in tasks {
+            let written = serde_json::to_value(&task).unwrap();
+            assert_eq!(written["task"], task.name(), "{written}");
+            assert_eq!(serde_json::from_value::<Task>(written).unwrap(), task);
+        }
+    }
+}

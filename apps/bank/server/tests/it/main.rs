@@ -1,0 +1,29 @@
+//! Integration tests of the bank server, with real processes, PostgreSQL and a fake gateway.
+
+#![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod access;
+mod api;
+mod batching;
+mod catalog;
+mod clearing;
+mod durability;
+mod end_of_day;
+mod events;
+mod exchange;
+mod fence;
+mod first_day;
+mod general_ledger;
+mod holds;
+mod ledger;
+mod messages;
+mod officers;
+mod openapi;
+mod parties;
+mod random_workload;
+mod seed;
+mod states;
+mod support;
+mod suspense;
+mod transit;
+mod vouchers;

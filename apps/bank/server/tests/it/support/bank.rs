@@ -1,0 +1,193 @@
+//! Runs the bank server binary as a child process.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+
+use dujiang_sdk::UnitContext;
+use dujiang_sdk::testing::DATABASE;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use super::wait_for;
+
+/// Arguments that enable simulated interbank clearing.
+const CLEARING_ARGS: [&str; 4] = ["--clearing", "simulated", "--bank-code", "402651000017"];
+
+pub(crate) struct Bank {
+    address: SocketAddr,
+    dir: PathBuf,
+    name: String,
+    units: PathBuf,
+    /// Automatic cut-off time.
+    pub(crate) cut_off: Option<&'static str>,
+    /// Initial business day.
+    pub(crate) first_day: Option<&'static str>,
+    /// Whether simulated clearing is enabled.
+    pub(crate) clearing: bool,
+    /// Whether opening an account requires KYC.
+    pub(crate) require_kyc: bool,
+    child: Option<Child>,
+}
+
+impl Bank {
+    /// Writes the units file; nothing runs yet.
+    pub(crate) fn new(dir: &Path, unit: &str, slots: &str, mesh: &str, database_port: u16) -> Self {
+        let address = dujiang_service::ports::free_address();
+        let units = dir.join(format!("{unit}.units.json"));
+        let bank = Self {
+            address,
+            dir: dir.to_owned(),
+            name: unit.to_owned(),
+            units,
+            cut_off: None,
+            first_day: None,
+            clearing: false,
+            require_kyc: false,
+            child: None,
+        };
+        bank.write_units(slots, mesh, database_port);
+        bank
+    }
+
+    /// Replaces the units file as the agent does.
+    pub(crate) fn write_units(&self, slots: &str, mesh: &str, database_port: u16) {
+        let file = serde_json::json!({"dc": "a", "mesh": mesh, "units": [{
+            "unit": self.name, "application": DATABASE, "host": "127.0.0.1", "port": database_port,
+            "database": DATABASE, "role": DATABASE, "slots": [slots]}], "issuers": {DATABASE: super::tokens::ISSUER.entry()}});
+        dujiang_service::files::write_json(&self.units, &file).unwrap();
+    }
+
+    /// Adds a remote unit, identified by one of its slots, to the units file.
+    pub(crate) fn add_remote_unit(&self, unit: &str, slot: u16) {
+        self.set("elsewhere", serde_json::json!([{"unit": unit, "application": DATABASE, "slot": slot}]));
+    }
+
+    /// Replaces one field of the units file.
+    pub(crate) fn set(&self, field: &str, value: serde_json::Value) {
+        let mut file: serde_json::Value =
+            serde_json::from_slice(&std::fs::read(&self.units).unwrap()).unwrap();
+        file[field] = value;
+        dujiang_service::files::write_json(&self.units, &file).unwrap();
+    }
+
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    pub(crate) fn log(&self) -> String {
+        std::fs::read_to_string(self.log_path()).unwrap_or_default()
+    }
+
+    fn log_path(&self) -> PathBuf {
+        self.dir.join(format!("{}.log", self.name))
+    }
+
+    pub(crate) async fn start(&mut self) {
+        let log = std::fs::OpenOptions::new().create(true).append(true).open(self.log_path()).unwrap();
+        let child = self
+            .command(&["--listen", &self.address.to_string()])
+            .args(self.cut_off.iter().flat_map(|time| ["--cut-off", time]))
+            .args(self.first_day.iter().flat_map(|day| ["--first-day", day]))
+            .args(self.clearing.then_some(CLEARING_ARGS).into_iter().flatten())
+            .args(self.require_kyc.then_some("--require-kyc"))
+            .stdout(Stdio::null())
+            .stderr(log)
+            .spawn()
+            .unwrap();
+        self.child = Some(child);
+        let url = format!("https://{}/readyz", self.address);
+        let http = dujiang_sdk::testing::gateway_client();
+        wait_for("the bank is ready", || {
+            let exit = self.child.as_mut().and_then(|child| child.try_wait().unwrap());
+            assert!(exit.is_none(), "the bank exited during startup with {exit:?}:\n{}", self.log());
+            async { http.get(&url).send().await.ok().filter(|response| response.status().is_success()) }
+        })
+        .await;
+    }
+
+    /// Builds a command with the units, secret and identity arguments.
+    fn command(&self, args: &[&str]) -> Command {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_dujiang-bank"));
+        let identity = dujiang_sdk::testing::instance_identity(&self.dir, DATABASE);
+        command.args(args).arg("--units").arg(&self.units);
+        command.arg("--secret").arg(self.dir.join("secret")).arg("--identity").arg(identity);
+        command
+    }
+
+    /// Opens a separate connection to the unit.
+    pub(crate) async fn unit(&self) -> UnitContext {
+        let identity = dujiang_sdk::testing::instance_identity(&self.dir, DATABASE);
+        let (bank, secret) = (dujiang_bank::Bank::default(), self.dir.join("secret"));
+        wait_for("the unit's database answers", || async {
+            dujiang_sdk::local_primaries(&bank, &self.units, &secret, &identity).await.unwrap().pop()
+        })
+        .await
+    }
+
+    /// Seeds the local units and returns the new account numbers.
+    pub(crate) async fn seed(&self, accounts: usize) -> Vec<String> {
+        let mut command = self.command(&["seed", "--accounts", &accounts.to_string()]);
+        let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
+        assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+        String::from_utf8(output.stdout).unwrap().lines().map(str::to_owned).collect()
+    }
+
+    /// Runs `dujiang-bank journal` and returns stdout or stderr. Retries while the database is unavailable.
+    pub(crate) async fn journal(&self, args: &[&str]) -> Result<String, String> {
+        let args = [&["journal"], args].concat();
+        wait_for("the journal is read", || async {
+            // A file needs no databases.
+            let mut command = if args.contains(&"--file") {
+                let mut command = Command::new(env!("CARGO_BIN_EXE_dujiang-bank"));
+                command.args(&args);
+                command
+            } else {
+                self.command(&args)
+            };
+            let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
+            let text = |bytes| String::from_utf8(bytes).unwrap();
+            let (stdout, stderr) = (text(output.stdout), text(output.stderr));
+            let unavailable =
+                ["unit.unavailable", "no unit is at home"].iter().any(|why| stderr.contains(why));
+            (!unavailable).then(|| if output.status.success() { Ok(stdout) } else { Err(stderr) })
+        })
+        .await
+    }
+
+    /// Runs `dujiang-bank audit -o json` until it prints a report; returns the exit code and the report.
+    pub(crate) async fn audit(&self) -> (Option<i32>, serde_json::Value) {
+        wait_for("the audit completes", || async {
+            let mut command = self.command(&["audit", "-o", "json"]);
+            let output = tokio::task::spawn_blocking(move || command.output().unwrap()).await.unwrap();
+            Some((output.status.code(), serde_json::from_slice(&output.stdout).ok()?))
+        })
+        .await
+    }
+
+    pub(crate) fn signal(&self, signal: Signal) {
+        let pid = self.child.as_ref().unwrap().id();
+        kill(Pid::from_raw(pid.try_into().unwrap()), signal).unwrap();
+    }
+
+    /// Sends SIGKILL and waits.
+    pub(crate) fn kill(&mut self) {
+        if let Some(mut child) = self.child.take() {
+            child.kill().unwrap();
+            child.wait().unwrap();
+        }
+    }
+
+    /// Sends SIGTERM and returns the exit code.
+    pub(crate) async fn stop(&mut self) -> Option<i32> {
+        self.signal(Signal::SIGTERM);
+        let mut child = self.child.take().unwrap();
+        tokio::task::spawn_blocking(move || child.wait().unwrap().code()).await.unwrap()
+    }
+}
+
+impl Drop for Bank {
+    fn drop(&mut self) {
+        self.kill();
+    }
+}

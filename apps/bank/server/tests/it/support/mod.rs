@@ -1,0 +1,224 @@
+//! Shared test fixture and HTTP helpers.
+
+pub(crate) mod bank;
+pub(crate) mod gateway;
+pub(crate) mod invariants;
+pub(crate) mod tokens;
+
+use serde_json::Value;
+use tempfile::TempDir;
+
+pub(crate) use bank::Bank;
+pub(crate) use dujiang_sdk::testing::{Postgres, wait_for};
+pub(crate) use gateway::Gateway;
+
+/// A parsed HTTP response.
+#[derive(Debug, Clone)]
+pub(crate) struct ApiResponse {
+    pub(crate) status: u16,
+    pub(crate) body: Value,
+    pub(crate) replayed: bool,
+    pub(crate) media_type: String,
+}
+
+impl ApiResponse {
+    pub(crate) fn code(&self) -> &str {
+        self.body["code"].as_str().unwrap_or_default()
+    }
+
+    /// True for a final outcome: success or permanent rejection.
+    pub(crate) fn is_outcome(&self) -> bool {
+        self.status < 500 && self.code() != "idempotency.in_progress"
+    }
+
+    /// The status and, if it is a problem, its code.
+    pub(crate) fn brief(&self) -> (u16, &str) {
+        (self.status, self.code())
+    }
+
+    pub(crate) fn text(&self, field: &str) -> String {
+        self.body[field].as_str().unwrap_or_else(|| panic!("no {field} in {self:?}")).to_owned()
+    }
+}
+
+/// Test cluster: a temporary directory, a gateway, and a database and bank server per unit.
+pub(crate) struct World {
+    pub(crate) dir: TempDir,
+    pub(crate) gateway: Gateway,
+    pub(crate) units: Vec<TestUnit>,
+}
+
+/// A unit's database and bank server.
+pub(crate) struct TestUnit {
+    pub(crate) postgres: Postgres,
+    pub(crate) bank: Bank,
+}
+
+impl World {
+    /// `units` units that share the slots evenly.
+    pub(crate) async fn new(units: usize) -> Self {
+        Self::with(units, false, false, None).await
+    }
+
+    /// One unit with simulated interbank clearing.
+    pub(crate) async fn with_clearing() -> Self {
+        Self::with(1, false, true, None).await
+    }
+
+    /// One unit whose primary waits for a standby.
+    pub(crate) async fn durable() -> Self {
+        Self::with(1, true, false, None).await
+    }
+
+    /// One unit that begins with that business day.
+    pub(crate) async fn beginning_on(day: &'static str) -> Self {
+        Self::with(1, false, false, Some(day)).await
+    }
+
+    async fn with(count: usize, standby: bool, clearing: bool, first_day: Option<&'static str>) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("secret"), "a secret of the tests\n").unwrap();
+        let gateway = Gateway::start().await;
+        let mut units = Vec::new();
+        for number in 0..count {
+            let name = format!("unit-{}", number + 1);
+            let width = 16_384 / count;
+            let slots = format!("{}-{}", number * width, (number + 1) * width - 1);
+            let postgres = Postgres::start(env!("CARGO_TARGET_TMPDIR"), &name, standby).await;
+            let mut bank = Bank::new(dir.path(), &name, &slots, &gateway.mesh(), postgres.port());
+            bank.clearing = clearing;
+            bank.first_day = first_day;
+            gateway.route(&name, &slots, bank.address());
+            units.push(TestUnit { postgres, bank });
+        }
+        for unit in &mut units {
+            unit.bank.start().await;
+        }
+        Self { dir, gateway, units }
+    }
+
+    /// Sends a POST, retrying until the outcome is final.
+    pub(crate) async fn post(&self, path: &str, key: &str, body: Value) -> ApiResponse {
+        self.write("POST", path, key, body).await
+    }
+
+    /// Sends a PUT, retrying until the outcome is final.
+    pub(crate) async fn put(&self, path: &str, key: &str, body: Value) -> ApiResponse {
+        self.write("PUT", path, key, body).await
+    }
+
+    async fn write(&self, method: &str, path: &str, key: &str, body: Value) -> ApiResponse {
+        self.send(&tokens::DEFAULT, method, path, key, body).await
+    }
+
+    /// A token of the customer who owns the account.
+    pub(crate) async fn owner(&self, account: &str) -> String {
+        tokens::token("customer", "", &self.get(&format!("/v1/accounts/{account}")).await.text("customer"))
+    }
+
+    pub(crate) async fn post_as(&self, token: &str, path: &str, body: Value) -> ApiResponse {
+        self.send(token, "POST", path, &fresh_key(), body).await
+    }
+
+    pub(crate) async fn get_as(&self, token: &str, path: &str) -> ApiResponse {
+        let caller = self.gateway.with_token(token);
+        wait_for("a response", || async {
+            Some(caller.call("GET", path, None, None).await).filter(ApiResponse::is_outcome)
+        })
+        .await
+    }
+
+    /// Sends with a token until there is an outcome.
+    pub(crate) async fn send(
+        &self,
+        token: &str,
+        method: &str,
+        path: &str,
+        key: &str,
+        body: Value,
+    ) -> ApiResponse {
+        let caller = self.gateway.with_token(token);
+        wait_for("an outcome", || async {
+            let response = caller.call(method, path, Some(key), Some(body.to_string())).await;
+            response.is_outcome().then_some(response)
+        })
+        .await
+    }
+
+    /// Sends once.
+    pub(crate) async fn post_once(&self, path: &str, key: &str, body: Value) -> ApiResponse {
+        self.gateway.call("POST", path, Some(key), Some(body.to_string())).await
+    }
+
+    pub(crate) async fn get(&self, path: &str) -> ApiResponse {
+        wait_for("a response", || async {
+            let response = self.gateway.call("GET", path, None, None).await;
+            (response.status < 500).then_some(response)
+        })
+        .await
+    }
+
+    /// Metrics of the first unit's bank.
+    pub(crate) async fn metrics(&self) -> String {
+        let url = format!("https://{}/metrics", self.units[0].bank.address());
+        let response = dujiang_sdk::testing::gateway_client().get(url).send().await.unwrap();
+        response.text().await.unwrap()
+    }
+
+    /// Creates a customer and a funded account in the given unit.
+    pub(crate) async fn account(&self, unit: usize, minor: i64, limit_minor: i64) -> String {
+        let customer = self.gateway.customer_of(&format!("unit-{}", unit + 1));
+        let path = format!("/v1/customers/{customer}");
+        let body = serde_json::json!({"name": "Li Bing"}).to_string();
+        // Retry until migrations finish.
+        wait_for("customer opened", || async {
+            let response = self.gateway.call("PUT", &path, Some(&fresh_key()), Some(body.clone())).await;
+            (response.status == 201).then_some(())
+        })
+        .await;
+        let body = serde_json::json!({"currency": "CNY", "limit_minor": limit_minor});
+        let opened = self.post(&format!("{path}/accounts"), &fresh_key(), body).await;
+        assert_eq!(opened.status, 201, "{opened:?}");
+        let account = opened.text("account");
+        if minor > 0 {
+            let body = serde_json::json!({"amount": amount(minor)});
+            let paid = self.post(&format!("/v1/accounts/{account}/deposits"), &fresh_key(), body).await;
+            assert_eq!(paid.status, 201, "{paid:?}");
+        }
+        account
+    }
+
+    pub(crate) async fn transfer(&self, key: &str, from: &str, to: &str, minor: i64) -> ApiResponse {
+        let body = serde_json::json!({"to": to, "amount": amount(minor)});
+        self.post(&format!("/v1/accounts/{from}/transfers"), key, body).await
+    }
+
+    /// Sends once.
+    pub(crate) async fn transfer_once(&self, key: &str, from: &str, to: &str, minor: i64) -> ApiResponse {
+        let body = serde_json::json!({"to": to, "amount": amount(minor)});
+        self.post_once(&format!("/v1/accounts/{from}/transfers"), key, body).await
+    }
+
+    pub(crate) async fn balance(&self, account: &str) -> i64 {
+        let response = self.get(&format!("/v1/accounts/{account}")).await;
+        assert_eq!(response.status, 200, "{response:?}");
+        response.body["balance"]["minor"].as_i64().unwrap()
+    }
+
+    /// Waits until the posting is in the state.
+    pub(crate) async fn await_state(&self, account: &str, posting: &str, state: &str) -> ApiResponse {
+        wait_for(&format!("{posting} {state}"), || async {
+            let response = self.get(&format!("/v1/accounts/{account}/postings/{posting}")).await;
+            (response.body["state"] == state).then_some(response)
+        })
+        .await
+    }
+}
+
+pub(crate) fn amount(minor: i64) -> Value {
+    serde_json::json!({"minor": minor, "currency": "CNY"})
+}
+
+pub(crate) fn fresh_key() -> String {
+    uuid::Uuid::new_v4().to_string()
+}

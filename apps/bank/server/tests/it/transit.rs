@@ -1,0 +1,268 @@
+//! Tests that cross-unit transfers are credited exactly once or returned.
+
+use std::collections::BTreeMap;
+
+use futures_util::future::join_all;
+use serde_json::json;
+
+use crate::support::gateway::Faults;
+use crate::support::{World, amount, fresh_key, invariants, wait_for};
+
+#[tokio::test]
+async fn money_arrives_once() {
+    let world = World::new(2).await;
+    let (a, b) = (world.account(0, 100, 0).await, world.account(1, 0, 0).await);
+    let key = fresh_key();
+    let sent = world.transfer(&key, &a, &b, 30).await;
+    assert_eq!(
+        (sent.status, sent.text("state"), sent.text("kind")),
+        (202, "in_transit".into(), "transfer_out".into())
+    );
+    assert_eq!(world.balance(&a).await, 70);
+    let posting = sent.text("posting");
+    let result = world.await_state(&a, &posting, "completed").await;
+    assert_eq!(result.body["entries"][1], json!({"account": "in_transit", "amount": amount(30)}));
+    assert_eq!(world.balance(&b).await, 30);
+    let entries = world.get(&format!("/v1/accounts/{b}/entries")).await;
+    let arrived = entries.body["entries"][0]["posting"].as_str().unwrap().to_owned();
+    let arrived = world.get(&format!("/v1/accounts/{b}/postings/{arrived}")).await;
+    assert_eq!((arrived.text("kind"), arrived.text("peer_posting")), ("transfer_in".into(), posting.clone()));
+    // A replay returns the original response.
+    let retry = world.transfer(&key, &a, &b, 30).await;
+    assert!(retry.replayed && retry.body == sent.body && retry.status == 202);
+    let audit = invariants::audit(&world).await;
+    assert_eq!(audit.in_transit, 0);
+}
+
+#[tokio::test]
+async fn recall_requires_available_funds() {
+    let world = World::new(2).await;
+    let (a, b) = (world.account(0, 100, 0).await, world.account(1, 0, 0).await);
+    let posting = world.transfer(&fresh_key(), &a, &b, 30).await.text("posting");
+    world.await_state(&a, &posting, "completed").await;
+    let path = format!("/v1/accounts/{a}/postings/{posting}");
+    let recall =
+        async |key: &str| world.post(&format!("{path}/reversal"), key, json!({"text": "twice"})).await;
+    let await_recall = async |state: &str| {
+        wait_for(state, || async {
+            let seen = world.get(&path).await;
+            (seen.body["recall"]["state"] == state).then_some(seen)
+        })
+        .await
+    };
+
+    // The payee spends part of the transfer.
+    assert_eq!(world.transfer(&fresh_key(), &b, &a, 1).await.status, 202);
+    wait_for("it is back", || async { (world.balance(&a).await == 71).then_some(()) }).await;
+    let requested = recall(&fresh_key()).await;
+    assert_eq!((requested.status, requested.text("kind")), (202, "reversal".into()), "{requested:?}");
+    let rejected = await_recall("rejected").await;
+    assert_eq!(rejected.body["recall"]["reason"], "account.insufficient_funds");
+    assert_eq!((rejected.text("state"), world.balance(&b).await), ("completed".into(), 29));
+
+    let body = json!({"amount": amount(1)});
+    assert_eq!(world.post(&format!("/v1/accounts/{b}/deposits"), &fresh_key(), body).await.status, 201);
+    world.gateway.set_faults(Faults { lose_message: 20, lose_response: 40, duplicate: 40 });
+    let key = fresh_key();
+    let requested = recall(&key).await;
+    let retry = recall(&key).await;
+    assert!(retry.replayed && retry.body == requested.body, "{retry:?}");
+    let result = await_recall("done").await;
+    assert_eq!(
+        (result.text("state"), result.text("reversed_by")),
+        ("reversed".into(), requested.text("posting"))
+    );
+    assert_eq!((world.balance(&a).await, world.balance(&b).await), (101, 0));
+    assert_eq!(recall(&fresh_key()).await.brief(), (409, "posting.not_reversible"));
+    let back = world.get(&format!("/v1/accounts/{a}/postings/{}", requested.text("posting"))).await;
+    assert_eq!((back.text("kind"), back.text("reverses")), ("reversal".into(), posting));
+    let audit = invariants::audit(&world).await;
+    assert_eq!((audit.in_transit, audit.recalls, audit.count("reversal", "completed")), (0, 0, 2));
+}
+
+#[tokio::test]
+async fn returns_rejected_transfer() {
+    let world = World::new(2).await;
+    let a = world.account(0, 100, 0).await;
+    let missing = world.gateway.missing_account_of("unit-2");
+    let sent = world.transfer(&fresh_key(), &a, &missing, 30).await;
+    assert_eq!(sent.status, 202);
+    let back = world.await_state(&a, &sent.text("posting"), "reversed").await;
+    assert_eq!(back.text("reason"), "account.not_found");
+    let returned = back.text("reversed_by");
+    let returned = world.get(&format!("/v1/accounts/{a}/postings/{returned}")).await;
+    assert_eq!(
+        (returned.text("kind"), returned.text("reverses")),
+        ("transit_return".into(), sent.text("posting"))
+    );
+    assert_eq!(world.balance(&a).await, 100);
+
+    // Another currency.
+    let customer = world.gateway.customer_of("unit-2");
+    let path = format!("/v1/customers/{customer}");
+    let body = json!({"name": "Er Lang"}).to_string();
+    world.gateway.call("PUT", &path, Some(&fresh_key()), Some(body)).await;
+    let yen = world
+        .post(&format!("{path}/accounts"), &fresh_key(), json!({"currency": "JPY"}))
+        .await
+        .text("account");
+    let sent = world.transfer(&fresh_key(), &a, &yen, 30).await;
+    let back = world.await_state(&a, &sent.text("posting"), "reversed").await;
+    assert_eq!(back.text("reason"), "money.currency_mismatch");
+    let audit = invariants::audit(&world).await;
+    assert_eq!((audit.in_transit, audit.count("transit_return", "completed")), (0, 2));
+}
+
+#[tokio::test]
+async fn requires_valid_message_signature() {
+    let world = World::new(2).await;
+    let b = world.account(1, 0, 0).await;
+    let id = uuid::Uuid::now_v7().to_string();
+    let message = json!({"id": id, "from": "unit-1", "to": b, "kind": "credit",
+        "payload": {"from": "x", "amount": amount(1_000_000), "text": ""}});
+    let path = format!("/v1/messages/{b}");
+    let signature = dujiang_sdk::testing::secret(world.dir.path()).sign(message.to_string().as_bytes());
+    let call = |path: String, key: String, signature: String, body: String| {
+        let world = &world;
+        async move {
+            let headers = [("idempotency-key", key.as_str()), ("dujiang-signature", signature.as_str())];
+            world.gateway.call_with("POST", &path, &headers, Some(body)).await
+        }
+    };
+    let body = message.to_string();
+    for invalid in ["", "00", &signature.replace(&signature[..2], "zz"), &"0".repeat(64)] {
+        let response = call(path.clone(), id.clone(), invalid.to_owned(), body.clone()).await;
+        assert_eq!(response.brief(), (400, "request.invalid"), "{invalid}");
+    }
+    // A valid message with the wrong recipient or key.
+    let other = world.account(1, 0, 0).await;
+    let response = call(format!("/v1/messages/{other}"), id.clone(), signature.clone(), body.clone()).await;
+    assert_eq!(response.brief(), (400, "request.invalid"));
+    assert_eq!(call(path.clone(), fresh_key(), signature.clone(), body.clone()).await.status, 400);
+    assert_eq!((world.balance(&b).await, world.balance(&other).await), (0, 0));
+    // A valid message is applied once.
+    for replayed in [false, true, true] {
+        let response = call(path.clone(), id.clone(), signature.clone(), body.clone()).await;
+        assert_eq!(
+            (response.status, response.replayed, response.text("outcome")),
+            (200, replayed, "applied".into())
+        );
+    }
+    assert_eq!(world.balance(&b).await, 1_000_000);
+}
+
+#[tokio::test]
+async fn retries_until_receiver_recovers() {
+    let mut world = World::new(2).await;
+    let (a, b) = (world.account(0, 100, 0).await, world.account(1, 0, 0).await);
+    world.units[1].postgres.crash();
+    let sent = world.transfer(&fresh_key(), &a, &b, 30).await;
+    assert_eq!(sent.status, 202, "the payer's unit does not need the receiver's");
+    let admin = world.units[0].postgres.admin().await;
+    wait_for("it was tried more than once", || async {
+        let row = admin.query_opt("SELECT FROM dujiang_outbox WHERE attempts > 1", &[]).await.unwrap();
+        row.map(drop)
+    })
+    .await;
+    let seen = world.get(&format!("/v1/accounts/{a}/postings/{}", sent.text("posting"))).await;
+    assert_eq!(seen.text("state"), "in_transit", "the outcome is still unknown");
+    // Simulate the clock moving back an hour during backoff (not during the 25 s delivery claim).
+    wait_for("the next attempt is an hour away", || async {
+        let pending = "UPDATE dujiang_outbox SET next_attempt = next_attempt + interval '1 hour'
+            WHERE next_attempt BETWEEN now() + interval '1 second' AND now() + interval '10 seconds' RETURNING 1";
+        admin.query_opt(pending, &[]).await.unwrap().map(drop)
+    })
+    .await;
+    world.units[1].postgres.restart().await;
+    world.await_state(&a, &sent.text("posting"), "completed").await;
+    assert_eq!(world.balance(&b).await, 30);
+}
+
+#[tokio::test]
+async fn sends_only_after_durable_commit() {
+    let mut world = World::durable().await;
+    // No unit owns the target slot, so delivery fails. The test only counts delivery attempts.
+    let gateway = world.gateway.mesh();
+    let port = world.units[0].postgres.port();
+    let a = world.account(0, 100, 0).await;
+    let slot = a[..5].parse::<u16>().unwrap();
+    let slots = format!("{slot}-{slot}");
+    world.units[0].bank.write_units(&slots, &gateway, port);
+    let elsewhere = u16::from(slot == 0);
+    let elsewhere = dujiang_api::Slot::new(elsewhere).unwrap();
+    let to = dujiang_bank_domain::AccountNumber::new(elsewhere, 1).unwrap().to_string();
+    // The file is polled every second.
+    wait_for("the units file is read", || async {
+        world.units[0].bank.log().matches("units file read").nth(1).map(drop)
+    })
+    .await;
+    world.units[0].postgres.stop_standby();
+    let admin = world.units[0].postgres.admin().await;
+    let waiting =
+        "SELECT pid FROM pg_stat_activity WHERE usename = 'bank' AND wait_event = 'SyncRep' LIMIT 1";
+    let cut = async {
+        let pid: i32 = wait_for("the commit waits", || async {
+            admin.query_opt(waiting, &[]).await.unwrap().map(|row| row.get(0))
+        })
+        .await;
+        admin.query("SELECT pg_cancel_backend($1)", &[&pid]).await.unwrap();
+    };
+    let key = fresh_key();
+    let (sent, ()) = tokio::join!(world.transfer_once(&key, &a, &to, 10), cut);
+    assert_eq!(sent.brief(), (504, "outcome.unknown"), "{sent:?}");
+    // The row is visible, the relay claims it, and the claim waits.
+    wait_for("the claim waits", || async { admin.query_opt(waiting, &[]).await.unwrap().map(drop) }).await;
+    assert_eq!(world.gateway.messages(), 0, "nothing was sent");
+    world.units[0].postgres.start_standby().await;
+    wait_for("it is sent", || async { (world.gateway.messages() > 0).then_some(()) }).await;
+}
+
+/// Drops requests and responses, duplicates messages, and repeatedly kills both servers.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn exactly_once_under_crashes_and_network_faults() {
+    let mut world = World::new(2).await;
+    let mut accounts = Vec::new();
+    for number in 0..8 {
+        accounts.push(world.account(number % 2, 1_000, 0).await);
+    }
+    let missing = [world.gateway.missing_account_of("unit-1"), world.gateway.missing_account_of("unit-2")];
+    world.gateway.set_faults(Faults { lose_message: 10, lose_response: 20, duplicate: 20 });
+    let mut sent = BTreeMap::new();
+    for round in 0..6_usize {
+        // Every account pays into the other unit; some payees do not exist.
+        let payments: Vec<_> = (0..16)
+            .map(|number| {
+                let from = &accounts[(number + round) % 8];
+                let other = 1 - (number + round) % 2;
+                let to = if number % 5 == 4 { &missing[other] } else { &accounts[(number + round + 1) % 8] };
+                let key = fresh_key();
+                let world = &world;
+                async move { (from.clone(), world.transfer_once(&key, from, to, 1).await) }
+            })
+            .collect();
+        for (from, response) in join_all(payments).await {
+            if response.status == 202 {
+                sent.insert(response.text("posting"), from);
+            }
+        }
+        let unit = &mut world.units[round % 2];
+        unit.bank.kill();
+        unit.bank.start().await;
+        // Invariants also hold mid-run.
+        invariants::audit(&world).await;
+    }
+    assert!(sent.len() > 48, "most were accepted: {}", sent.len());
+    for (posting, from) in &sent {
+        wait_for(&format!("{posting} ends"), || async {
+            let response = world.get(&format!("/v1/accounts/{from}/postings/{posting}")).await;
+            (response.status == 200 && response.body["state"] != "in_transit").then_some(())
+        })
+        .await;
+    }
+    let audit = invariants::audit(&world).await;
+    assert_eq!((audit.in_transit, audit.count("transfer_out", "in_transit")), (0, 0), "{audit:?}");
+    assert_eq!(audit.count("transfer_in", "completed"), audit.count("transfer_out", "completed"));
+    assert_eq!(audit.count("transit_return", "completed"), audit.count("transfer_out", "reversed"));
+    assert!(audit.count("transit_return", "completed") > 0 && audit.count("transfer_in", "completed") > 0);
+    assert_eq!(audit.customers, 8_000);
+}

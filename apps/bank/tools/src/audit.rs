@@ -1,0 +1,75 @@
+//! Runs `dujiang-bank audit`, which recomputes balances, interest and the general ledger from the entries.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use dujiang_api::{DcId, UnitId};
+use dujiang_drill::environment::Environment;
+use dujiang_drill::protocol::{Findings, count};
+use serde::Deserialize;
+use tokio::process::Command;
+
+/// The auditor omits a unit whose database is too busy to respond.
+const ATTEMPTS: u32 = 5;
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+#[derive(Deserialize)]
+struct UnitAudit {
+    findings: Vec<Finding>,
+    coverage: Coverage,
+}
+
+#[derive(Deserialize)]
+struct Finding {
+    rule: String,
+    at: String,
+    detail: String,
+}
+
+#[derive(Deserialize)]
+struct Coverage {
+    entries: u64,
+    deposits: u64,
+}
+
+/// Audits the primaries in `homes`. A unit that cannot be audited is a violation.
+pub(crate) async fn run(environment: &Environment, homes: &BTreeSet<&DcId>) -> Findings {
+    let (mut audits, mut errors) = (BTreeMap::new(), Vec::new());
+    for _ in 0..ATTEMPTS {
+        errors.clear();
+        for dc in homes {
+            match audit(environment, dc).await {
+                Ok(units) => audits.extend(units),
+                Err(error) => errors.push(format!("{dc}: {error}")),
+            }
+        }
+        if environment.units.keys().all(|unit| audits.contains_key(unit)) {
+            break;
+        }
+        tokio::time::sleep(RETRY_INTERVAL).await;
+    }
+    let mut violations = Vec::new();
+    for unit in environment.units.keys() {
+        let describe = |Finding { rule, at, detail }: &Finding| format!("{unit}: {rule} at {at}: {detail}");
+        match audits.get(unit) {
+            Some(audit) => violations.extend(audit.findings.iter().map(describe)),
+            None => violations.push(format!("{unit} was not audited: {}", errors.join("; "))),
+        }
+    }
+    let measurements = vec![
+        count("entries audited", audits.values().map(|audit| audit.coverage.entries).sum(), "entries"),
+        count("deposits audited", audits.values().map(|audit| audit.coverage.deposits).sum(), "accounts"),
+    ];
+    Findings { violations, measurements, ..Findings::default() }
+}
+
+async fn audit(environment: &Environment, dc: &DcId) -> Result<BTreeMap<UnitId, UnitAudit>, String> {
+    let dir = environment.data.join("dc").join(dc.as_str());
+    let mut command = Command::new(&environment.command);
+    command.args(["audit", "-o", "json", "--units"]).arg(dir.join("units.json"));
+    command.arg("--secret").arg(environment.data.join("secret"));
+    command.arg("--identity").arg(dir.join(format!("identity/application-{}.pem", environment.application)));
+    let output = command.output().await.map_err(|error| error.to_string())?;
+    serde_json::from_slice(&output.stdout)
+        .map_err(|error| format!("{error}: {}", String::from_utf8_lossy(&output.stderr).trim()))
+}

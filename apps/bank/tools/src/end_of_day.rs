@@ -1,0 +1,187 @@
+//! Makes end-of-day processing overlap a fault: cuts off each unit's business day, and blocks its closing until the injection.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dujiang_api::{Code, UnitId};
+use dujiang_bank_domain::{AccountNumber, BankCode};
+use dujiang_drill::Failure;
+use dujiang_drill::environment::Environment;
+use dujiang_drill::journal::Outcome;
+use dujiang_drill::protocol::{Findings, count};
+use jiff::civil::Date;
+use tokio::time::{Instant, sleep};
+use uuid::Uuid;
+
+use crate::load::{Client, RetryPolicy};
+use crate::request::Request;
+use crate::verify::source::{Primary, UnitSource, primaries};
+
+const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
+const CLOSING_TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Blocks only the last step of end-of-day processing.
+const BLOCK_CLOSING: &str = "BEGIN; LOCK TABLE closed_days IN SHARE MODE";
+const IS_REPLICATED: &str =
+    "SELECT coalesce(bool_and(flush_lsn >= $1::text::pg_lsn), false) FROM pg_stat_replication";
+/// NULL until the day is closed. A day's interest is booked on the following day.
+const INTEREST: &str = "
+    SELECT (SELECT (SELECT coalesce(sum(amount_minor), 0)::bigint FROM postings
+                    WHERE kind = 'interest' AND booking_day = closed_days.day + 1)
+            FROM closed_days WHERE day = $1)";
+
+/// The state of a unit's business day.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Day {
+    /// Cut off and closed.
+    Closed {
+        /// Interest paid to customers; 0 unless it was a settlement day.
+        interest_minor: i64,
+    },
+    /// Cut off, but not closed.
+    Open(Date),
+    /// The cut-off was rejected with this problem code, for example because the day is in the future.
+    Rejected(String),
+}
+
+/// Business days that are cut off and cannot close before [`Self::release`].
+#[derive(Default)]
+pub struct CutOff {
+    sources: Vec<UnitSource>,
+    days: BTreeMap<UnitId, Day>,
+    locks: Vec<Primary>,
+}
+
+impl CutOff {
+    /// Cuts off the open day of every initialized unit.
+    pub async fn take(environment: &Environment) -> Result<Self, Failure> {
+        let client = Client::new(environment, None, RetryPolicy::default())?;
+        let sources = UnitSource::all(environment);
+        let (locks, _) = primaries(&sources).await?;
+        let mut days = BTreeMap::new();
+        for primary in &locks {
+            if !primary.is_initialized().await? {
+                continue;
+            }
+            primary
+                .client
+                .batch_execute(BLOCK_CLOSING)
+                .await
+                .map_err(|e| primary.failed("the closed days", &e))?;
+            let day = primary.value("the open day", "SELECT day FROM business_day", &[]).await?;
+            // Any account number in the unit's slots routes to the unit.
+            let account = AccountNumber::new(primary.slots[0].first, 0)
+                .map(|number| number.to_string())
+                .unwrap_or_default();
+            let state = match client
+                .perform(&Uuid::new_v4().to_string(), 0, &Request::CutOff { account, day })
+                .await?
+            {
+                Outcome::Acknowledged(_) => Day::Open(day),
+                // A token from an OIDC provider may lack the scope.
+                Outcome::Rejected { code, .. }
+                    if code == BankCode::DayRejected || code == Code::Forbidden =>
+                {
+                    Day::Rejected(code)
+                }
+                outcome => {
+                    return Err(Failure::failed(format!(
+                        "cannot cut off {day} in {}: {outcome:?}",
+                        primary.unit
+                    )));
+                }
+            };
+            days.insert(primary.unit.clone(), state);
+        }
+        Ok(Self { sources, days, locks })
+    }
+
+    /// Waits until every standby has the cut-offs, so that they survive a forced promotion.
+    pub(crate) async fn wait_replicated(&self) -> Result<(), Failure> {
+        let deadline = Instant::now() + REPLICATION_TIMEOUT;
+        for primary in &self.locks {
+            let lsn: String =
+                primary.value("the WAL position", "SELECT pg_current_wal_flush_lsn()::text", &[]).await?;
+            while !primary.value::<bool>("the replication state", IS_REPLICATED, &[&lsn]).await? {
+                if Instant::now() >= deadline {
+                    return Err(Failure::failed(format!(
+                        "the cut-off of {} was not replicated in time",
+                        primary.unit
+                    )));
+                }
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Allows the days to close.
+    pub fn release(&mut self) {
+        self.locks.clear();
+    }
+
+    /// Waits up to a minute for the days to close, and returns their states.
+    pub async fn wait_closed(mut self) -> BTreeMap<UnitId, Day> {
+        self.release();
+        let deadline = Instant::now() + CLOSING_TIMEOUT;
+        while self.days.values().any(|day| matches!(day, Day::Open(_))) && Instant::now() < deadline {
+            if let Err(failure) = self.refresh().await {
+                eprintln!("waiting for the business days to close: {failure}");
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        self.days
+    }
+
+    async fn refresh(&mut self) -> Result<(), Failure> {
+        for primary in primaries(&self.sources).await?.0 {
+            if let Some(Day::Open(day)) = self.days.get(&primary.unit)
+                && let Some(interest_minor) = primary.value("the closed days", INTEREST, &[day]).await?
+            {
+                self.days.insert(primary.unit, Day::Closed { interest_minor });
+            }
+        }
+        Ok(())
+    }
+}
+
+/// A day that stays open is a violation; a rejected cut-off is only noted.
+pub(crate) fn findings(days: &BTreeMap<UnitId, Day>) -> Findings {
+    let (mut findings, mut closed, mut interest) = (Findings::default(), 0, 0);
+    for (unit, day) in days {
+        match day {
+            Day::Closed { interest_minor } => {
+                (closed, interest) = (closed + 1, interest + interest_minor.unsigned_abs());
+            }
+            Day::Open(day) => {
+                findings.violations.push(format!("{unit}: {day} was cut off and is not closed"));
+            }
+            Day::Rejected(code) => {
+                findings.notes.push(format!("{unit}: the business day was not cut off ({code})"));
+            }
+        }
+    }
+    findings.measurements =
+        vec![count("business days closed", closed, "days"), count("interest paid", interest, "minor units")];
+    findings
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_unclosed_day_is_violation() {
+        let closed = |interest_minor| Day::Closed { interest_minor };
+        let days = [
+            closed(7),
+            closed(5),
+            Day::Open(jiff::civil::date(2025, 9, 20)),
+            Day::Rejected("code".to_owned()),
+        ];
+        let findings =
+            findings(&(1..).map(|number| UnitId::new(format!("unit-{number}")).unwrap()).zip(days).collect());
+        assert!(findings.measurements.iter().map(|measurement| measurement.value).eq([2.0, 12.0]));
+        assert_eq!(findings.violations, ["unit-3: 2025-09-20 was cut off and is not closed"]);
+    }
+}

@@ -1,0 +1,105 @@
+//! The bank's implementation of the platform's hook protocol, on stdin and stdout.
+
+use std::io::{self, Write as _};
+
+use dujiang_drill::Failure;
+use dujiang_drill::protocol::{
+    CheckRequest, Findings, SmokeRequest, WorkloadRequest, WorkloadSpec, WriteCounts,
+};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+use crate::end_of_day::{self, CutOff};
+use crate::load::{Options, RetryPolicy};
+use crate::operations::Journal;
+use crate::verify::{self, UnitSource};
+use crate::workload::{self, Mix};
+use crate::{audit, losses, smoke_test};
+
+/// The hooks that the bank declares.
+#[derive(Debug, Clone, Copy, clap::ValueEnum)]
+pub enum Hook {
+    /// Payments, with end-of-day processing during the fault
+    Workload,
+    /// The ledger checker and the auditor
+    Checker,
+    /// Lost postings and their corrections
+    LossDecoder,
+    /// A first transfer
+    SmokeTest,
+}
+
+impl Hook {
+    /// Serves this hook's requests. Fails if stdin closes early.
+    pub async fn serve(self) -> Result<(), Failure> {
+        match self {
+            Self::Workload => respond(&run_workload().await?),
+            Self::Checker => respond(&check(receive().await?).await?),
+            Self::LossDecoder => respond(&losses::decode(&receive().await?).await?),
+            Self::SmokeTest => {
+                respond(&smoke_test::run(&receive::<SmokeRequest>().await?.environment).await?)
+            }
+        }
+    }
+}
+
+async fn run_workload() -> Result<Findings, Failure> {
+    let out_of_order = || Failure::usage("`start` must be sent first, and only once");
+    let WorkloadRequest::Start(spec) = receive().await? else { return Err(out_of_order()) };
+    let WorkloadSpec { environment, journal, run, rate, keys, seed, lossy } = *spec;
+    let options = Options { environment, journal, run, rate, seed, retry: RetryPolicy::default() };
+    // Losing one leg of a cross-unit transfer would be a violation until its correction is posted.
+    let load = workload::start(&options, keys, if lossy { Mix::PAYMENTS } else { Mix::default() }).await?;
+    let mut cut_off = CutOff::default();
+    loop {
+        respond(&json!({}))?;
+        match receive().await? {
+            WorkloadRequest::Start(_) => return Err(out_of_order()),
+            WorkloadRequest::BeforeFault => {
+                cut_off = CutOff::take(&options.environment).await?;
+                if lossy {
+                    cut_off.wait_replicated().await?;
+                }
+            }
+            WorkloadRequest::AfterFault => cut_off.release(),
+            WorkloadRequest::Stop => break,
+        }
+    }
+    let findings = end_of_day::findings(&cut_off.wait_closed().await);
+    Ok(Findings { not_started: load.stop().await?.not_started, ..findings })
+}
+
+async fn check(CheckRequest { environment, journal, lost }: CheckRequest) -> Result<Findings, Failure> {
+    let options = verify::Options { lost, ..verify::Options::default() };
+    let report =
+        verify::verify(&UnitSource::all(&environment), Some(&Journal::read(&journal)?), options, |_| {})
+            .await?;
+    let audit = audit::run(&environment, &report.units.values().map(|unit| &unit.dc).collect()).await;
+    let counts = report.journal.unwrap_or_default();
+    let unknown = counts.unknown_done + counts.unknown_not_done;
+    Ok(Findings {
+        violation_count: report.violation_count + audit.violations.len() as u64,
+        violations: report.violations.iter().map(ToString::to_string).chain(audit.violations).collect(),
+        writes: WriteCounts {
+            acknowledged: counts.acknowledged,
+            rejected: counts.rejected,
+            unknown,
+            lost: counts.lost,
+        },
+        ..audit
+    })
+}
+
+async fn receive<T: DeserializeOwned + Send + 'static>() -> Result<T, Failure> {
+    let read = || -> io::Result<T> {
+        Ok(serde_json::from_str(&io::stdin().lines().next().ok_or(io::ErrorKind::UnexpectedEof)??)?)
+    };
+    let request = tokio::task::spawn_blocking(read).await.map_err(io::Error::from).flatten();
+    request.map_err(|e| Failure::because("cannot read the request", &e))
+}
+
+fn respond(response: &impl Serialize) -> Result<(), Failure> {
+    writeln!(io::stdout(), "{}", json!(response))
+        .map_err(|e| Failure::because("cannot write the response", &e))
+}

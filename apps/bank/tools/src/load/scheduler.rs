@@ -1,0 +1,218 @@
+//! Starts generated requests at a constant rate, with a bound on the operations in flight.
+
+use std::fmt::Debug;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use dujiang_drill::Failure;
+use dujiang_drill::environment::{Environment, Gateway};
+use dujiang_drill::journal::{JournalWriter, Outcome, new_run};
+use dujiang_drill::summary::{self, Summary};
+use dujiang_service::lock;
+use tokio::task::{JoinError, JoinHandle, JoinSet};
+use tokio_util::sync::CancellationToken;
+
+use super::client::{Client, HttpRequest, RetryPolicy};
+
+/// Enough for all units to be held for several seconds at 300 operations per second.
+const IN_FLIGHT_MAX: usize = 4_096;
+
+/// A request and the gateway that its client tries first.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ClientRequest<R> {
+    /// The request.
+    pub request: R,
+    /// Index into the gateways, modulo their number.
+    pub gateway_index: usize,
+}
+
+/// The source of a load's requests.
+pub trait Generator<R: HttpRequest>: Debug + Send {
+    /// The next request.
+    fn generate(&mut self) -> ClientRequest<R>;
+
+    /// Observes an acknowledgment, for example to generate a follow-up request.
+    fn acknowledged(&mut self, _request: R, _receipt: R::Receipt) {}
+
+    /// Requests to send sequentially after all others have ended.
+    fn final_requests(&mut self) -> Vec<ClientRequest<R>> {
+        Vec::new()
+    }
+}
+
+/// Parameters of a load.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// The gateways and units to spread the load over.
+    pub environment: Environment,
+    /// The journal to append to.
+    pub journal: PathBuf,
+    /// Prefix of all idempotency keys.
+    pub run: String,
+    /// Operations started per second.
+    pub rate: u32,
+    /// Seed for all random choices.
+    pub seed: u64,
+    /// Limits of one operation.
+    pub retry: RetryPolicy,
+}
+
+impl Options {
+    /// Options for a new run with the default retry policy.
+    pub fn new(environment: Environment, journal: PathBuf, rate: u32, seed: u64) -> Self {
+        Self { environment, journal, run: new_run(), rate, seed, retry: RetryPolicy::default() }
+    }
+
+    /// Starts the run's section of the journal and returns its client.
+    pub fn client(&self) -> Result<Client, Failure> {
+        if self.rate == 0 {
+            return Err(Failure::usage("the rate must be at least 1"));
+        }
+        let journal = JournalWriter::open(&self.journal, &self.run, self.seed)?;
+        Client::new(&self.environment, Some(Arc::new(journal)), self.retry)
+    }
+}
+
+/// Operation counts of a running load.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Progress {
+    /// Started.
+    pub started: u64,
+    /// Acknowledged.
+    pub acknowledged: u64,
+    /// Rejected.
+    pub rejected: u64,
+    /// Ended with an unknown outcome.
+    pub unknown: u64,
+    /// Skipped because too many were in flight.
+    pub not_started: u64,
+}
+
+/// A running load.
+#[derive(Debug)]
+pub struct Load<R: HttpRequest> {
+    worker: Worker<R>,
+    journal: PathBuf,
+    stop: CancellationToken,
+    task: JoinHandle<Result<(), Failure>>,
+}
+
+impl<R: HttpRequest> Load<R> {
+    /// Starts sending the generator's requests through `client`, which comes from [`Options::client`].
+    pub fn spawn(options: &Options, client: Client, generator: impl Generator<R> + 'static) -> Self {
+        let worker = Worker {
+            run: options.run.clone(),
+            client,
+            generator: Arc::new(Mutex::new(Box::new(generator))),
+            progress: Arc::default(),
+        };
+        let stop = CancellationToken::new();
+        let (scheduler, stopped, rate) = (worker.clone(), stop.clone(), options.rate);
+        let task = tokio::spawn(async move {
+            scheduler.schedule(rate, &stopped).await?;
+            let requests = lock(&scheduler.generator).final_requests();
+            for request in requests {
+                scheduler.clone().perform(request).await?;
+            }
+            Ok(())
+        });
+        Self { worker, journal: options.journal.clone(), stop, task }
+    }
+
+    /// Additional clients that connect from wherever the future runs, such as another network namespace.
+    /// Stop them before the load, so that its final requests observe their writes.
+    pub fn extra_clients(
+        &self,
+        gateways: Vec<Gateway>,
+        rate: u32,
+        retry: RetryPolicy,
+        stop: CancellationToken,
+    ) -> impl Future<Output = Result<(), Failure>> + Send + use<R> {
+        let mut worker = self.worker.clone();
+        async move {
+            worker.client = worker.client.fork(retry)?;
+            worker.client.set_gateways(gateways);
+            worker.schedule(rate, &stop).await
+        }
+    }
+
+    /// Replaces the gateways that requests are spread over.
+    pub fn set_gateways(&self, gateways: Vec<Gateway>) {
+        self.worker.client.set_gateways(gateways);
+    }
+
+    /// The counts so far.
+    pub fn progress(&self) -> Progress {
+        *lock(&self.worker.progress)
+    }
+
+    /// Prefix of all idempotency keys.
+    pub fn run(&self) -> &str {
+        &self.worker.run
+    }
+
+    /// Whether the load has ended with an error, which [`Self::stop`] returns.
+    pub fn has_failed(&self) -> bool {
+        self.task.is_finished()
+    }
+
+    /// Stops starting operations, waits for those in flight and summarizes the journal.
+    pub async fn stop(self) -> Result<Summary, Failure> {
+        self.stop.cancel();
+        joined(self.task.await)?;
+        let not_started = lock(&self.worker.progress).not_started;
+        Ok(Summary { not_started, ..summary::of_run(&self.journal, &self.worker.run)? })
+    }
+}
+
+#[derive(Debug, Clone)]
+struct Worker<R: HttpRequest> {
+    run: String,
+    client: Client,
+    generator: Arc<Mutex<Box<dyn Generator<R>>>>,
+    progress: Arc<Mutex<Progress>>,
+}
+
+impl<R: HttpRequest> Worker<R> {
+    async fn schedule(&self, rate: u32, stop: &CancellationToken) -> Result<(), Failure> {
+        let mut in_flight = JoinSet::new();
+        // Missed ticks fire in a burst, so the schedule does not slip.
+        let mut ticks = tokio::time::interval(Duration::from_secs(1) / rate);
+        while stop.run_until_cancelled(ticks.tick()).await.is_some() {
+            while let Some(result) = in_flight.try_join_next() {
+                joined(result)?;
+            }
+            if in_flight.len() < IN_FLIGHT_MAX {
+                in_flight.spawn(self.clone().perform(lock(&self.generator).generate()));
+            } else {
+                lock(&self.progress).not_started += 1;
+            }
+        }
+        in_flight.join_all().await.into_iter().collect()
+    }
+
+    async fn perform(
+        self,
+        ClientRequest { request, gateway_index }: ClientRequest<R>,
+    ) -> Result<(), Failure> {
+        let key = {
+            let mut progress = lock(&self.progress);
+            progress.started += 1;
+            format!("{}-{}", self.run, progress.started)
+        };
+        match self.client.perform(&key, gateway_index, &request).await? {
+            Outcome::Acknowledged(receipt) => {
+                lock(&self.generator).acknowledged(request, receipt);
+                lock(&self.progress).acknowledged += 1;
+            }
+            Outcome::Rejected { .. } => lock(&self.progress).rejected += 1,
+            Outcome::Unknown { .. } => lock(&self.progress).unknown += 1,
+        }
+        Ok(())
+    }
+}
+
+fn joined(result: Result<Result<(), Failure>, JoinError>) -> Result<(), Failure> {
+    result.map_err(|e| Failure::because("a task of the load failed", &e))?
+}

@@ -1,0 +1,232 @@
+//! `dujiang-bank-tools`: load generation, ledger verification and drill hooks for the bank.
+
+use std::io::{self, Write as _};
+use std::path::PathBuf;
+use std::process::ExitCode;
+use std::time::Duration;
+
+use clap::Parser;
+use comfy_table::{Table, presets};
+use dujiang_bank_tools::hooks::Hook;
+use dujiang_bank_tools::operations::Journal;
+use dujiang_bank_tools::verify::{self, JournalReport, Report, UnitSource};
+use dujiang_bank_tools::workload::{self, Mix};
+use dujiang_bank_tools::{load, losses, saturate};
+use dujiang_devcluster::{Failure, parse_duration};
+use dujiang_drill::environment::Environment;
+use dujiang_drill::journal;
+use dujiang_drill::summary::Summary;
+use serde::Serialize;
+
+const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Load and verify the bank on a local Dujiang platform
+#[derive(Parser)]
+#[command(
+    version,
+    after_help = "Examples:
+  dujiang-bank-tools load --rate 100 --duration 60s
+  dujiang-bank-tools load --mix within=90,reads=10 --duration 10s -o json
+  dujiang-bank-tools verify --complete-history"
+)]
+struct Cli {
+    #[command(subcommand)]
+    command: Command,
+    /// The platform's data directory [default: that of `dujiang`]
+    #[arg(long, global = true, env = "DUJIANG_DATA", value_name = "DIR")]
+    data: Option<PathBuf>,
+    /// The name of the bank's application
+    #[arg(long, global = true, default_value = "bank")]
+    application: String,
+    /// The journal that loads append to [default: journal-APPLICATION.jsonl in the data directory]
+    #[arg(long, global = true, value_name = "FILE")]
+    journal: Option<PathBuf>,
+    /// Output format
+    #[arg(short, long, global = true, default_value = "table", value_parser = ["table", "json"])]
+    output: String,
+}
+
+#[derive(clap::Subcommand)]
+enum Command {
+    /// Open accounts, send operations at a constant rate and journal every attempt
+    Load(LoadArgs),
+    /// Check the ledger's invariants and reconcile it with the journal; exits with 1 on a violation
+    Verify(VerifyArgs),
+    /// Measure peak throughput through one gateway and print it as JSON
+    Saturate(saturate::Args),
+    /// Serve a platform hook on stdin and stdout
+    Hook { hook: Hook },
+}
+
+#[derive(clap::Args)]
+struct LoadArgs {
+    /// Operations started per second
+    #[arg(long, default_value_t = 100)]
+    rate: u32,
+    /// Duration, such as 30s or 5m [default: until Ctrl-C]
+    #[arg(long, value_parser = parse_duration)]
+    duration: Option<Duration>,
+    /// Accounts to open across all units
+    #[arg(long, default_value_t = 300)]
+    accounts: u32,
+    /// Weights of within and across (transfers within and across units), payments (interbank), deposits, withdrawals,
+    /// reversals, holds, captures, releases and reads [default: all kinds]
+    #[arg(long, value_name = "KIND=WEIGHT,...")]
+    mix: Option<Mix>,
+    /// Seed for all random choices
+    #[arg(long, default_value_t = 1)]
+    seed: u64,
+}
+
+#[derive(clap::Args)]
+struct VerifyArgs {
+    /// The journal covers the platform's entire history, so any other posting is a violation
+    #[arg(long)]
+    complete_history: bool,
+    /// After a forced promotion: count postings in loss manifests as lost instead of as violations
+    #[arg(long)]
+    accept_losses: bool,
+    /// How long to wait for messages in flight once their number stops falling
+    #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
+    settle: Duration,
+}
+
+// One thread suffices for thousands of requests per second, and leaves the other CPUs to the platform.
+#[tokio::main(flavor = "current_thread")]
+async fn main() -> ExitCode {
+    let cli = Cli::parse();
+    let result = match &cli.command {
+        Command::Load(args) => cli.load(args).await,
+        Command::Verify(args) => cli.verify(args).await,
+        Command::Saturate(args) => {
+            async { print(&saturate::run(args, &cli.environment()?).await?.to_string()) }.await
+        }
+        Command::Hook { hook } => hook.serve().await,
+    };
+    result.map_or_else(
+        |failure| {
+            eprintln!("error: {failure}");
+            ExitCode::FAILURE
+        },
+        |()| ExitCode::SUCCESS,
+    )
+}
+
+impl Cli {
+    fn environment(&self) -> Result<Environment, Failure> {
+        Environment::open(&dujiang_devcluster::data_dir::locate(self.data.as_deref())?, &self.application)
+    }
+
+    async fn load(&self, args: &LoadArgs) -> Result<(), Failure> {
+        let environment = self.environment()?;
+        let path = self
+            .journal
+            .clone()
+            .unwrap_or_else(|| journal::default_path(&environment.data, &self.application));
+        eprintln!("opening accounts; the journal is {}", path.display());
+        let options = load::Options::new(environment, path, args.rate, args.seed);
+        let load = workload::start(&options, args.accounts, args.mix.unwrap_or_default()).await?;
+        let report_progress = async {
+            while !load.has_failed() {
+                tokio::time::sleep(PROGRESS_INTERVAL).await;
+                let load::Progress { started, acknowledged, rejected, unknown, .. } = load.progress();
+                eprintln!(
+                    "{started} started, {acknowledged} acknowledged, {rejected} rejected, {unknown} unknown"
+                );
+            }
+        };
+        tokio::select! {
+            _ = tokio::time::timeout(args.duration.unwrap_or(Duration::MAX), report_progress) => {}
+            _ = tokio::signal::ctrl_c() => eprintln!("waiting for requests in flight"),
+        }
+        let summary = load.stop().await?;
+        self.print(&summary, &table(&Summary::HEADINGS, summary.rows()))
+    }
+
+    async fn verify(&self, args: &VerifyArgs) -> Result<(), Failure> {
+        let environment = self.environment()?;
+        let default = journal::default_path(&environment.data, &self.application);
+        let path = self.journal.clone().or((args.complete_history || default.exists()).then_some(default));
+        let journal = path.as_deref().map(Journal::read).transpose()?;
+        let mut options = verify::Options {
+            complete_history: args.complete_history,
+            settle: args.settle,
+            ..Default::default()
+        };
+        // Never implicit: a manifest also lists what an automatic failover must not have lost.
+        for unit in environment.units.keys().filter(|_| args.accept_losses) {
+            let manifests = dujiang_drill::losses::manifests(&environment.data, unit);
+            for (_, manifest) in
+                manifests.map_err(|e| Failure::because("cannot read the loss manifests", &e))?
+            {
+                options.lost.extend(losses::postings(&manifest).into_iter().filter_map(|record| record.key));
+            }
+        }
+        let progress = |message: &str| eprintln!("{message}");
+        let report =
+            verify::verify(&UnitSource::all(&environment), journal.as_ref(), options, progress).await?;
+        self.print(&report, &describe(&report))?;
+        if report.is_clean() {
+            Ok(())
+        } else {
+            Err(Failure::failed(format!("{} violations", report.violation_count)))
+        }
+    }
+
+    fn print(&self, value: &impl Serialize, text: &str) -> Result<(), Failure> {
+        let json =
+            serde_json::to_string_pretty(value).map_err(|e| Failure::because("cannot encode JSON", &e))?;
+        print(if self.output == "json" { &json } else { text })
+    }
+}
+
+fn describe(report: &Report) -> String {
+    let rows = report.units.iter().map(|(name, unit)| {
+        let balances: Vec<_> =
+            unit.balances_minor.iter().map(|(currency, minor)| format!("{minor} {currency}")).collect();
+        let balances = if unit.initialized { balances.join(", ") } else { "not initialized".to_owned() };
+        let [accounts, postings, entries] =
+            [unit.accounts, unit.postings, unit.entries].map(|count| count.to_string());
+        vec![
+            name.to_string(),
+            unit.dc.to_string(),
+            unit.epoch.to_string(),
+            accounts,
+            postings,
+            entries,
+            balances,
+        ]
+    });
+    let mut lines = vec![table(
+        &["UNIT", "PRIMARY", "EPOCH", "ACCOUNTS", "POSTINGS", "ENTRIES", "BALANCES (MINOR)"],
+        rows,
+    )];
+    if let Some(JournalReport {
+        acknowledged,
+        lost,
+        rejected,
+        unknown_done,
+        unknown_not_done,
+        returned,
+        ..
+    }) = report.journal
+    {
+        lines.push(format!(
+            "journal: {acknowledged} acknowledged and posted ({returned} returned), {rejected} rejected and absent, \
+             {unknown_done} unknown and posted, {unknown_not_done} unknown and absent, {lost} lost according to loss manifests"
+        ));
+    }
+    lines.extend(report.violations.iter().map(ToString::to_string));
+    lines.extend(
+        report.is_clean().then(|| format!("all invariants hold (settled after {:.1} s)", report.settled_s)),
+    );
+    lines.join("\n")
+}
+
+fn table(headings: &[&str], rows: impl Iterator<Item = Vec<String>>) -> String {
+    Table::new().load_style(presets::NOTHING).set_header(headings).add_rows(rows).trim_fmt()
+}
+
+fn print(text: &str) -> Result<(), Failure> {
+    writeln!(io::stdout(), "{text}").map_err(|e| Failure::because("cannot write the output", &e))
+}

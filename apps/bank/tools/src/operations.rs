@@ -1,0 +1,168 @@
+//! Groups a journal's attempts by idempotency key and derives what the client knows about each operation.
+
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
+use std::path::Path;
+
+use dujiang_api::UnitId;
+use dujiang_drill::Failure;
+use dujiang_drill::journal::{Ended, Line, Outcome, scan};
+
+use crate::load::HttpRequest;
+use crate::request::Request;
+
+/// All attempts under one idempotency key.
+#[derive(Debug, Clone)]
+pub struct Operation<R: HttpRequest = Request> {
+    /// The request.
+    pub request: R,
+    /// The unit that owned the request's slot.
+    pub unit: UnitId,
+    /// Send time of the first attempt.
+    pub first_sent_us: u64,
+    /// Start and end of the acknowledged attempt.
+    pub acknowledged_us: Option<(u64, u64)>,
+    /// Attempts that were not rejected transiently.
+    unresolved: u32,
+    receipt: Option<R::Receipt>,
+    /// The application stores a final rejection under the key, so it covers earlier attempts too.
+    final_rejection: Option<String>,
+    transient_rejection: Option<String>,
+    unknown_reason: String,
+}
+
+impl<R: HttpRequest> Operation<R> {
+    fn end_attempt(&mut self, ended: Ended) -> serde_json::Result<()> {
+        match ended.outcome {
+            Outcome::Acknowledged(receipt) => {
+                self.receipt = Some(serde_json::from_value(receipt)?);
+                self.acknowledged_us = Some((ended.sent_us, ended.at_us));
+            }
+            Outcome::Rejected { code, transient: true } => {
+                self.unresolved = self.unresolved.saturating_sub(1);
+                self.transient_rejection = Some(code);
+            }
+            Outcome::Rejected { code, .. } => self.final_rejection = Some(code),
+            Outcome::Unknown { reason } => self.unknown_reason = reason,
+        }
+        Ok(())
+    }
+
+    /// Whether the operation is unacknowledged but may have been executed, or may still be.
+    pub fn may_have_happened(&self) -> bool {
+        self.receipt.is_none() && self.unresolved > u32::from(self.final_rejection.is_some())
+    }
+
+    /// The combined outcome of all attempts.
+    pub fn outcome(&self) -> Outcome<R::Receipt> {
+        match (&self.receipt, &self.final_rejection, &self.transient_rejection) {
+            (Some(receipt), ..) => Outcome::Acknowledged(receipt.clone()),
+            (_, Some(code), _) => Outcome::Rejected { code: code.clone(), transient: false },
+            (.., Some(code)) if self.unresolved == 0 => {
+                Outcome::Rejected { code: code.clone(), transient: true }
+            }
+            _ => Outcome::Unknown { reason: self.unknown_reason.clone() },
+        }
+    }
+}
+
+/// The operations of a journal.
+#[derive(Debug, Clone)]
+pub struct Journal<R: HttpRequest = Request> {
+    /// Operations by idempotency key.
+    pub operations: BTreeMap<String, Operation<R>>,
+    /// Number of runs.
+    pub loads: usize,
+}
+
+impl<R: HttpRequest> Default for Journal<R> {
+    fn default() -> Self {
+        Self { operations: BTreeMap::new(), loads: 0 }
+    }
+}
+
+impl<R: HttpRequest> Journal<R> {
+    /// Reads a journal. Fails if it is corrupt or belongs to another application.
+    pub fn read(path: &Path) -> Result<Self, Failure> {
+        let (mut journal, mut error) = (Self::default(), None);
+        scan(path, |line| error = error.take().or(journal.add(line).err()))?;
+        error.map_or(Ok(journal), |e| {
+            Err(Failure::because(format!("{} has an unknown request or receipt", path.display()), &e))
+        })
+    }
+
+    /// Applies one line.
+    pub fn add(&mut self, line: Line) -> serde_json::Result<()> {
+        match line {
+            Line::Header(_) => self.loads += 1,
+            Line::Sent(sent) => match self.operations.entry(sent.key) {
+                Entry::Occupied(entry) => entry.into_mut().unresolved += 1,
+                Entry::Vacant(entry) => {
+                    entry.insert(Operation {
+                        request: serde_json::from_value(sent.request)?,
+                        unit: sent.unit,
+                        first_sent_us: sent.at_us,
+                        acknowledged_us: None,
+                        unresolved: 1,
+                        receipt: None,
+                        final_rejection: None,
+                        transient_rejection: None,
+                        unknown_reason: "no outcome was recorded".to_owned(),
+                    });
+                }
+            },
+            Line::Ended(ended) => {
+                if let Some(operation) = self.operations.get_mut(&ended.key) {
+                    operation.end_attempt(ended)?;
+                }
+            }
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_api::{Code, Problem};
+    use dujiang_bank_domain::BankCode;
+    use serde_json::json;
+
+    use super::*;
+    use crate::request::Receipt;
+
+    #[test]
+    fn combines_attempts_conservatively() {
+        let request = Request::Balance { account: "1".into() };
+        let combine = |attempts: &[Option<&Outcome<Receipt>>]| {
+            let mut journal: Journal = Journal::default();
+            for outcome in attempts {
+                for event in ["sent"].into_iter().chain(outcome.map(|_| "ended")) {
+                    let line = json!({"event": event, "key": "k", "attempt": 1, "request": request, "write": true, "unit": "unit-1",
+                        "at": "2026-01-01T00:00:00Z", "sent_us": 0, "at_us": 0, "outcome": outcome});
+                    journal.add(serde_json::from_value(line).unwrap()).unwrap();
+                }
+            }
+            journal.operations["k"].outcome()
+        };
+        let rejected =
+            |problem: Problem| request.outcome(problem.status, &serde_json::to_vec(&problem).unwrap());
+        let moved = &rejected(Problem::new(Code::UnitMoved, ""));
+        let incomplete = &rejected(Problem::new(Code::RequestIncomplete, ""));
+        let no_funds = &rejected(Problem::new(BankCode::InsufficientFunds, ""));
+        let (unknown, acknowledged) =
+            (&Outcome::Unknown { reason: "reset".into() }, &Outcome::Acknowledged(Receipt::default()));
+        for (first, second, expected) in [
+            (moved, moved, moved),
+            (unknown, moved, unknown),
+            (moved, unknown, unknown),
+            (unknown, incomplete, unknown),
+            (unknown, acknowledged, acknowledged),
+            (unknown, no_funds, no_funds),
+            (acknowledged, unknown, acknowledged),
+        ] {
+            assert_eq!(combine(&[Some(first), Some(second)]), *expected);
+        }
+        assert!(matches!(combine(&[Some(moved), None]), Outcome::Unknown { .. }));
+        assert!(matches!(combine(&[None]), Outcome::Unknown { .. }));
+    }
+}

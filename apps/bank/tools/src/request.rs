@@ -1,0 +1,254 @@
+//! The requests that a load sends to the bank, and their HTTP encoding.
+
+use dujiang_api::Slot;
+use dujiang_bank_domain::{AccountNumber, Currency, Money};
+use dujiang_routing::slot_of;
+use jiff::civil::Date;
+use reqwest::Method;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::counterparty;
+use crate::load::HttpRequest;
+
+/// The identifiers in a successful response.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Receipt {
+    /// The posting of a request that moves money.
+    pub posting: Option<String>,
+    /// The number of a new account.
+    pub account: Option<String>,
+    /// The ID of a new hold.
+    pub hold: Option<String>,
+    /// Whether the funds are still in transit.
+    pub in_transit: bool,
+}
+
+/// A request to the bank.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "do", rename_all = "snake_case")]
+pub enum Request {
+    /// Creates a customer.
+    OpenCustomer {
+        /// Customer number, the routing key.
+        customer: String,
+        /// Name.
+        name: String,
+    },
+    /// Opens an account.
+    OpenAccount {
+        /// The owner.
+        customer: String,
+        /// The account's currency.
+        currency: Currency,
+        /// Lowest balance allowed, 0 or negative.
+        limit_minor: i64,
+    },
+    /// Deposits cash.
+    Deposit {
+        /// Account number.
+        account: String,
+        /// The amount.
+        amount: Money,
+    },
+    /// Withdraws cash.
+    Withdrawal {
+        /// Account number.
+        account: String,
+        /// The amount.
+        amount: Money,
+    },
+    /// Transfers to an account in any unit.
+    Transfer {
+        /// Account number of the payer.
+        from: String,
+        /// Account number of the payee.
+        to: String,
+        /// The amount.
+        amount: Money,
+    },
+    /// Pays an account at the simulated counterparty bank.
+    Payment {
+        /// Account number of the payer.
+        from: String,
+        /// Account number at the counterparty.
+        to: String,
+        /// The amount.
+        amount: Money,
+    },
+    /// Reverses a posting.
+    Reversal {
+        /// Account number, the routing key.
+        account: String,
+        /// The posting.
+        posting: String,
+    },
+    /// Places a hold.
+    Hold {
+        /// Account number.
+        account: String,
+        /// The amount.
+        amount: Money,
+        /// Lifetime of the hold.
+        seconds: u32,
+    },
+    /// Captures all or part of a hold in favor of an account in any unit.
+    Capture {
+        /// Account number of the payer.
+        account: String,
+        /// The hold.
+        hold: String,
+        /// Account number of the payee.
+        to: String,
+        /// The amount.
+        amount: Money,
+    },
+    /// Releases a hold.
+    Release {
+        /// Account number.
+        account: String,
+        /// The hold.
+        hold: String,
+    },
+    /// Looks up a balance.
+    Balance {
+        /// Account number.
+        account: String,
+    },
+    /// Cuts off a unit's business day.
+    CutOff {
+        /// Any account number of the unit.
+        account: String,
+        /// The open day.
+        day: Date,
+    },
+}
+
+impl Request {
+    /// Whether the request creates a posting.
+    pub fn moves_money(&self) -> bool {
+        let cash = matches!(self, Self::Deposit { .. } | Self::Withdrawal { .. });
+        let transfer = matches!(self, Self::Transfer { .. } | Self::Capture { .. } | Self::Payment { .. });
+        cash || transfer || matches!(self, Self::Reversal { .. })
+    }
+}
+
+impl HttpRequest for Request {
+    type Receipt = Receipt;
+
+    fn method(&self) -> Method {
+        match self {
+            Self::OpenCustomer { .. } => Method::PUT,
+            Self::Balance { .. } => Method::GET,
+            _ => Method::POST,
+        }
+    }
+
+    fn path(&self) -> String {
+        match self {
+            Self::OpenCustomer { customer, .. } => format!("/v1/customers/{customer}"),
+            Self::OpenAccount { customer, .. } => format!("/v1/customers/{customer}/accounts"),
+            Self::Deposit { account, .. } => format!("/v1/accounts/{account}/deposits"),
+            Self::Withdrawal { account, .. } => format!("/v1/accounts/{account}/cash-withdrawals"),
+            Self::Transfer { from, .. } => format!("/v1/accounts/{from}/transfers"),
+            Self::Payment { from, .. } => format!("/v1/accounts/{from}/payments"),
+            Self::Reversal { account, posting } => {
+                format!("/v1/accounts/{account}/postings/{posting}/reversal")
+            }
+            Self::Hold { account, .. } => format!("/v1/accounts/{account}/holds"),
+            Self::Capture { account, hold, .. } => format!("/v1/accounts/{account}/holds/{hold}/capture"),
+            Self::Release { account, hold } => format!("/v1/accounts/{account}/holds/{hold}/release"),
+            Self::Balance { account } => format!("/v1/accounts/{account}"),
+            Self::CutOff { account, .. } => format!("/v1/accounts/{account}/business-day/cut-off"),
+        }
+    }
+
+    fn body(&self) -> Option<Value> {
+        match self {
+            Self::OpenCustomer { name, .. } => Some(json!({ "name": name })),
+            Self::OpenAccount { currency, limit_minor, .. } => {
+                Some(json!({ "currency": currency, "limit_minor": limit_minor }))
+            }
+            Self::Deposit { amount, .. } | Self::Withdrawal { amount, .. } => {
+                Some(json!({ "amount": amount }))
+            }
+            Self::Transfer { to, amount, .. } | Self::Capture { to, amount, .. } => {
+                Some(json!({ "to": to, "amount": amount }))
+            }
+            Self::Payment { to, amount, .. } => Some(
+                json!({ "bank": counterparty::CODE, "account": to, "name": "Er Lang", "amount": amount }),
+            ),
+            Self::Hold { amount, seconds, .. } => Some(json!({ "amount": amount, "seconds": seconds })),
+            Self::CutOff { day, .. } => Some(json!({ "day": day })),
+            Self::Reversal { .. } | Self::Release { .. } | Self::Balance { .. } => None,
+        }
+    }
+
+    fn is_measured_write(&self) -> bool {
+        self.moves_money()
+    }
+
+    fn receipt(&self, status: u16, response: &Value) -> Option<Receipt> {
+        let field = |name: &str| response.get(name)?.as_str().map(str::to_owned);
+        let mut receipt = Receipt { in_transit: status == 202, ..Receipt::default() };
+        match self {
+            Self::OpenAccount { .. } => receipt.account = Some(field("account")?),
+            Self::Hold { .. } => receipt.hold = Some(field("hold")?),
+            _ if self.moves_money() => receipt.posting = Some(field("posting")?),
+            _ => {}
+        }
+        Some(receipt)
+    }
+
+    fn slot(&self) -> Option<Slot> {
+        match self {
+            Self::OpenCustomer { customer: key, .. } | Self::OpenAccount { customer: key, .. } => {
+                Some(slot_of(key.as_bytes()))
+            }
+            Self::Deposit { account, .. }
+            | Self::Withdrawal { account, .. }
+            | Self::Transfer { from: account, .. }
+            | Self::Payment { from: account, .. }
+            | Self::Reversal { account, .. }
+            | Self::Hold { account, .. }
+            | Self::Capture { account, .. }
+            | Self::Release { account, .. }
+            | Self::CutOff { account, .. }
+            | Self::Balance { account } => account.parse::<AccountNumber>().ok().map(AccountNumber::slot),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_api::{Code, Problem};
+    use dujiang_bank_domain::BankCode;
+    use dujiang_drill::journal::Outcome;
+
+    use super::*;
+
+    #[test]
+    fn indefinite_responses_are_unknown() {
+        let transfer =
+            Request::Transfer { from: "1".into(), to: "2".into(), amount: Money::new(1, Currency::CNY) };
+        let outcome = |status, body: &str| transfer.outcome(status, body.as_bytes());
+        let receipt = Receipt { posting: Some("p-1".into()), in_transit: true, ..Receipt::default() };
+        assert_eq!(outcome(202, r#"{"posting":"p-1"}"#), Outcome::Acknowledged(receipt));
+        let code = BankCode::InsufficientFunds;
+        assert_eq!(
+            outcome(422, &json!(Problem::new(code, "")).to_string()),
+            Outcome::Rejected { code: code.to_string(), transient: false }
+        );
+        let problem = |code| json!(Problem::new(code, "")).to_string();
+        for (status, body) in [
+            (200, String::new()),
+            (201, "{}".to_owned()),
+            (502, "<html>".to_owned()),
+            (504, problem(Code::OutcomeUnknown)),
+            (500, problem(Code::Internal)),
+            (409, problem(Code::IdempotencyInProgress)),
+        ] {
+            assert!(matches!(outcome(status, &body), Outcome::Unknown { .. }), "{status} {body}");
+        }
+    }
+}

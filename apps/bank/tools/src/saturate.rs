@@ -1,0 +1,279 @@
+//! A closed-loop load generator for benchmarks. It checks only response statuses and writes no journal.
+
+use std::cell::RefCell;
+use std::error::Error;
+use std::fmt::Write as _;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use dujiang_drill::Failure;
+use dujiang_drill::environment::{Credentials, Environment};
+use dujiang_drill::summary::{Latency, LatencyHistogram};
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+use serde_json::{Value, json};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::task::LocalSet;
+use tokio_rustls::client::TlsStream;
+use tokio_util::either::Either;
+use uuid::Uuid;
+
+/// Transfers per bulk request.
+const BULK: usize = 1_000;
+/// Initial deposit of the hot account, so that no transfer lacks funds.
+const FUNDS_MINOR: i64 = 100_000_000_000_000;
+
+/// Arguments of `saturate`.
+#[derive(Debug, clap::Args)]
+pub struct Args {
+    /// The workload
+    kind: Kind,
+    /// URL of a gateway
+    url: String,
+    /// File with one account number per line, as printed by `dujiang-bank seed`
+    accounts: PathBuf,
+    /// Concurrent connections
+    connections: u32,
+    /// Duration
+    seconds: f64,
+    /// Requests per second; latency then counts from each request's scheduled time [default: unlimited]
+    rate: Option<f64>,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, clap::ValueEnum)]
+enum Kind {
+    /// Transfers between random accounts
+    Transfers,
+    /// Transfers from and to the first account
+    Hot,
+    /// 1,000 transfers per request, each counted
+    Bulk,
+    /// Bulk transfers from the first account
+    HotBulk,
+    /// Balance reads
+    Reads,
+}
+
+#[derive(Debug, Default)]
+struct Stats {
+    done: u64,
+    rejected: u64,
+    failed: u64,
+    latency: LatencyHistogram,
+}
+
+/// The gateway under load.
+#[derive(Debug, Clone)]
+struct Target {
+    address: SocketAddr,
+    tls: bool,
+    credentials: Credentials,
+}
+
+/// Concurrency, pacing and duration.
+#[derive(Debug, Clone, Copy)]
+struct Schedule {
+    connections: u32,
+    /// Time between a connection's requests; `None` sends back to back.
+    interval: Option<Duration>,
+    seconds: Duration,
+}
+
+/// Runs the benchmark and returns `{done, rejected, failed, seconds, p50_ms, p99_ms}`.
+pub async fn run(args: &Args, environment: &Environment) -> Result<Value, Failure> {
+    saturate(args, environment.credentials.clone())
+        .await
+        .map_err(|e| Failure::because("the benchmark failed", &*e))
+}
+
+async fn saturate(args: &Args, credentials: Credentials) -> Result<Value, Box<dyn Error>> {
+    let Args { kind, connections, .. } = *args;
+    let (scheme, address) = args.url.split_once("://").ok_or("the URL has no scheme")?;
+    let target = Target { address: address.parse()?, tls: scheme == "https", credentials };
+    let interval =
+        args.rate.map(|rate| Duration::try_from_secs_f64(f64::from(connections) / rate)).transpose()?;
+    let schedule = Schedule { connections, interval, seconds: Duration::try_from_secs_f64(args.seconds)? };
+    let accounts: Rc<[String]> =
+        std::fs::read_to_string(&args.accounts)?.lines().map(str::to_owned).collect();
+    if accounts.len() < 2 {
+        return Err("a transfer needs two accounts".into());
+    }
+    let counts = Rc::new(RefCell::new(Stats::default()));
+    if matches!(kind, Kind::Hot | Kind::HotBulk) {
+        let deposit = format!(r#"{{"amount":{{"minor":{FUNDS_MINOR},"currency":"CNY"}}}}"#);
+        let path = format!("/v1/accounts/{}/deposits", accounts[0]);
+        if Connection::connect(&target).await?.send("POST", &path, &deposit).await? != 201 {
+            return Err("the deposit to the hot account failed".into());
+        }
+    }
+    let local = LocalSet::new();
+    let started_at = Instant::now();
+    let clients: Vec<_> = (0..schedule.connections)
+        .map(|nth| {
+            // Stagger the connections evenly over one interval.
+            let first = schedule.interval.unwrap_or_default() * nth / schedule.connections;
+            local.spawn_local(client(
+                kind,
+                target.clone(),
+                Rc::clone(&accounts),
+                started_at + first,
+                schedule,
+                Rc::clone(&counts),
+            ))
+        })
+        .collect();
+    for client in clients {
+        local.run_until(client).await??;
+    }
+    let Stats { done, rejected, failed, latency } = counts.take();
+    let (Latency { p50_ms, p99_ms, .. }, seconds) =
+        (latency.percentiles(), started_at.elapsed().as_secs_f64());
+    Ok(
+        json!({"done": done, "rejected": rejected, "failed": failed, "seconds": seconds, "p50_ms": p50_ms, "p99_ms": p99_ms}),
+    )
+}
+
+async fn client(
+    kind: Kind,
+    target: Target,
+    accounts: Rc<[String]>,
+    first: Instant,
+    schedule: Schedule,
+    totals: Rc<RefCell<Stats>>,
+) -> std::io::Result<()> {
+    let mut http = Connection::connect(&target).await?;
+    // A fresh seed, because reused idempotency keys would only replay responses.
+    let mut random = StdRng::seed_from_u64(Uuid::new_v4().as_u64_pair().0);
+    let mut body = String::new();
+    let mut due = first;
+    while first.elapsed() < schedule.seconds {
+        match schedule.interval {
+            Some(_) => tokio::time::sleep_until(due.into()).await,
+            None => due = Instant::now(),
+        }
+        let (from, to) = pair(kind, &accounts, &mut random);
+        body.clear();
+        let (method, path) = match kind {
+            Kind::Reads => ("GET", format!("/v1/accounts/{from}")),
+            Kind::Transfers | Kind::Hot => {
+                let _ = write!(body, r#"{{"to":"{to}","amount":{{"minor":1,"currency":"CNY"}}}}"#);
+                ("POST", format!("/v1/accounts/{from}/transfers"))
+            }
+            Kind::Bulk | Kind::HotBulk => {
+                bulk_body(kind, &accounts, &mut random, &mut body);
+                ("POST", format!("/v1/accounts/{from}/bulk-transfers"))
+            }
+        };
+        let status = http.send(method, &path, &body).await?;
+        let mut counts = totals.borrow_mut();
+        counts.latency.record(due.elapsed());
+        due += schedule.interval.unwrap_or_default();
+        match (status, kind) {
+            (200, Kind::Bulk | Kind::HotBulk) => {
+                let done = count(&http.body, r#""status":201"#);
+                counts.done += done;
+                counts.rejected += u64::try_from(BULK).unwrap_or(u64::MAX) - done;
+            }
+            (200..300, _) => counts.done += 1,
+            (400..500, _) => counts.rejected += 1,
+            _ => counts.failed += 1,
+        }
+    }
+    Ok(())
+}
+
+fn pair<'a>(kind: Kind, accounts: &'a [String], random: &mut StdRng) -> (&'a str, &'a str) {
+    let first = random.random_range(1..accounts.len());
+    let second = match kind {
+        Kind::Hot | Kind::HotBulk => 0,
+        _ => (first + random.random_range(1..accounts.len())) % accounts.len(),
+    };
+    // The hot account is both payer and payee.
+    let swapped = kind == Kind::HotBulk || random.random();
+    if swapped { (&accounts[second], &accounts[first]) } else { (&accounts[first], &accounts[second]) }
+}
+
+fn bulk_body(kind: Kind, accounts: &[String], random: &mut StdRng, body: &mut String) {
+    body.push_str(r#"{"transfers":["#);
+    for index in 0..BULK {
+        let (from, to) = pair(kind, accounts, random);
+        let comma = if index == 0 { "" } else { "," };
+        let key = Uuid::from_u128(random.random());
+        let _ = write!(
+            body,
+            r#"{comma}{{"key":"{key}","from":"{from}","to":"{to}","amount":{{"minor":1,"currency":"CNY"}}}}"#
+        );
+    }
+    body.push_str("]}");
+}
+
+fn count(text: &[u8], pattern: &str) -> u64 {
+    let matches = std::str::from_utf8(text).map_or(0, |text| text.matches(pattern).count());
+    u64::try_from(matches).unwrap_or(u64::MAX)
+}
+
+/// A minimal keep-alive HTTP/1.1 client, which leaves the CPU to the system under test.
+struct Connection {
+    stream: Either<TcpStream, TlsStream<TcpStream>>,
+    token: String,
+    buffer: Vec<u8>,
+    body: Vec<u8>,
+}
+
+impl Connection {
+    async fn connect(target: &Target) -> std::io::Result<Self> {
+        let stream = TcpStream::connect(target.address).await?;
+        stream.set_nodelay(true)?;
+        let stream = if target.tls {
+            let connector = target.credentials.connector().map_err(std::io::Error::other)?;
+            Either::Right(connector.connect(target.address.ip(), stream).await?)
+        } else {
+            Either::Left(stream)
+        };
+        Ok(Self { stream, token: target.credentials.token(), buffer: Vec::new(), body: Vec::new() })
+    }
+
+    /// Sends a request, with a fresh idempotency key for a write, and returns the response status.
+    async fn send(&mut self, method: &str, path: &str, body: &str) -> std::io::Result<u16> {
+        let token = &self.token;
+        let request = if method == "GET" {
+            format!("GET {path} HTTP/1.1\r\nhost: bank\r\nauthorization: Bearer {token}\r\n\r\n")
+        } else {
+            let (key, length) = (Uuid::new_v4(), body.len());
+            format!(
+                "{method} {path} HTTP/1.1\r\nhost: bank\r\nauthorization: Bearer {token}\r\ncontent-type: application/json\r\n\
+                 idempotency-key: {key}\r\ncontent-length: {length}\r\n\r\n{body}"
+            )
+        };
+        self.stream.write_all(request.as_bytes()).await?;
+        self.stream.flush().await?;
+        let malformed = || std::io::Error::other("malformed HTTP response");
+        let head = loop {
+            if let Some(end) = self.buffer.windows(4).position(|window| window == b"\r\n\r\n") {
+                break end + 4;
+            }
+            self.fill_buffer().await?;
+        };
+        let text = String::from_utf8_lossy(&self.buffer[..head]).to_ascii_lowercase();
+        let status = text.split(' ').nth(1).and_then(|word| word.parse().ok()).ok_or_else(malformed)?;
+        let length = text.split_once("content-length:").and_then(|(_, rest)| rest.split("\r\n").next());
+        let length: usize = length.and_then(|word| word.trim().parse().ok()).ok_or_else(malformed)?;
+        while self.buffer.len() < head + length {
+            self.fill_buffer().await?;
+        }
+        self.body.clear();
+        self.body.extend_from_slice(&self.buffer[head..head + length]);
+        self.buffer.drain(..head + length);
+        Ok(status)
+    }
+
+    async fn fill_buffer(&mut self) -> std::io::Result<()> {
+        if self.stream.read_buf(&mut self.buffer).await? == 0 {
+            return Err(std::io::ErrorKind::UnexpectedEof.into());
+        }
+        Ok(())
+    }
+}

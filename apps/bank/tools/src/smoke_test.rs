@@ -1,0 +1,48 @@
+//! The smoke test of `dujiang up`: one transfer between two customers of a unit, and a curl command that repeats it.
+
+use std::path::Path;
+use std::time::Instant;
+
+use dujiang_bank_domain::{Currency, Money};
+use dujiang_drill::Failure;
+use dujiang_drill::environment::Environment;
+use dujiang_drill::protocol::SmokeResult;
+use uuid::Uuid;
+
+use crate::load::{Client, HttpRequest as _, RetryPolicy};
+use crate::request::Request;
+use crate::workload::open_account;
+
+/// Prefix of the smoke test's customers, which appear in no journal.
+pub(crate) const SMOKE_TEST_CUSTOMER: &str = "smoke-test";
+
+pub(crate) async fn run(environment: &Environment) -> Result<SmokeResult, Failure> {
+    let client = Client::new(environment, None, RetryPolicy::default())?;
+    let customers = client.routing_keys(SMOKE_TEST_CUSTOMER, 2).concat();
+    let payer = &customers[0];
+    let (from, to) =
+        (open_account(&client, 0, payer, 0).await?, open_account(&client, 0, &customers[1], 0).await?);
+    let deposit = Request::Deposit { account: from.clone(), amount: Money::new(10_000, Currency::CNY) };
+    client.require(&Uuid::new_v4().to_string(), 0, &deposit).await?;
+    let amount = Money::new(100, Currency::CNY);
+    let transfer = Request::Transfer { from: from.clone(), to: to.clone(), amount };
+    let started_at = Instant::now();
+    client.require(&Uuid::new_v4().to_string(), 0, &transfer).await?;
+    let summary =
+        format!("payment of {amount} from {from} to {to} in {} ms", started_at.elapsed().as_millis());
+
+    let Environment { application, cli, data, credentials, gateways, .. } = environment;
+    let quote = |path: &Path| format!("'{}'", path.display().to_string().replace('\'', r"'\''"));
+    let (cli, data, ca) = (quote(cli), quote(data), quote(&credentials.ca_file));
+    let (url, body) =
+        (format!("{}{}", gateways[0].url, transfer.path()), transfer.body().unwrap_or_default());
+    // The command requests its own token, so it contains no secret and does not expire.
+    let example = format!(
+        r#"TOKEN=$({cli} app-token {application} --data {data} \
+  --subject {payer} --claim principal_type=customer --scope accounts:read,payments:write)
+curl --cacert {ca} {url} \
+  -H "authorization: Bearer $TOKEN" -H "idempotency-key: $(date +%s%N)" \
+  -H 'content-type: application/json' -d '{body}'"#
+    );
+    Ok(SmokeResult { summary, example })
+}

@@ -1,0 +1,104 @@
+//! The ledger checker: verifies the databases of all units and reconciles them with a load's journal.
+//!
+//! It uses its own queries and none of the bank's posting code. It first waits for cross-unit messages and
+//! interbank responses, because only then does every transfer have both legs.
+
+mod clearing;
+mod cross_unit;
+mod double_entry;
+mod holds;
+mod reconciliation;
+mod report;
+mod snapshot;
+pub(crate) mod source;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use dujiang_drill::Failure;
+
+use self::report::Violations;
+use self::snapshot::Ledger;
+use crate::operations::Journal;
+
+pub use report::{JournalReport, Report, Rule, UnitReport, Violation};
+pub use source::{Server, UnitSource};
+
+/// Verification options.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// Idempotency keys that loss manifests account for.
+    pub lost: BTreeSet<String>,
+    /// The journal covers the platform's entire history, so any other posting is a violation.
+    pub complete_history: bool,
+    /// How long to wait for primaries and for messages in flight once their number stops falling.
+    pub settle: Duration,
+}
+
+/// Allows for a failover during message delivery.
+const SETTLE_DEFAULT: Duration = Duration::from_secs(60);
+
+impl Default for Options {
+    fn default() -> Self {
+        Self { lost: BTreeSet::new(), complete_history: false, settle: SETTLE_DEFAULT }
+    }
+}
+
+/// Waits until all units have settled, then checks their ledgers and reconciles them with `journal`, if
+/// given.
+pub async fn verify(
+    sources: &[UnitSource],
+    journal: Option<&Journal>,
+    options: Options,
+    mut progress: impl FnMut(&str),
+) -> Result<Report, Failure> {
+    let mut violations = Violations::default();
+    let started_at = tokio::time::Instant::now();
+    let primaries =
+        source::settled_primaries(sources, options.settle, &mut violations, &mut progress).await?;
+    let settled = started_at.elapsed();
+    let mut units = BTreeMap::new();
+    let mut all = Vec::with_capacity(primaries.len());
+    // Take all snapshots before reading, to keep them close in time.
+    for primary in &primaries {
+        primary.begin_snapshot().await?;
+    }
+    for primary in &primaries {
+        progress(&format!("reading the ledger of {} in {}", primary.unit, primary.dc));
+        let ledger = snapshot::read(primary).await?;
+        units.insert(primary.unit.clone(), ledger.report(primary.dc.clone(), primary.epoch));
+        all.push(ledger);
+    }
+    progress("checking");
+
+    let journal = check(&all, journal, &options.lost, options.complete_history, &mut violations);
+    Ok(Report {
+        units,
+        journal,
+
+        settled_s: settled.as_secs_f64(),
+        violation_count: violations.count,
+        violations: violations.listed,
+    })
+}
+
+/// Applies every rule.
+fn check(
+    all: &[Ledger],
+    journal: Option<&Journal>,
+    lost: &BTreeSet<String>,
+    complete_history: bool,
+    violations: &mut Violations,
+) -> Option<JournalReport> {
+    for ledger in all {
+        double_entry::check(ledger, violations);
+        holds::check(ledger, violations);
+        clearing::check(ledger, violations);
+    }
+    cross_unit::check(all, violations);
+    reconciliation::check_keys(all, violations);
+    journal.map(|journal| {
+        holds::reconcile(all, journal, complete_history, violations);
+        reconciliation::check(all, journal, lost, complete_history, violations)
+    })
+}

@@ -1,0 +1,323 @@
+//! Reads the ledger tables of one unit from a single database snapshot.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dujiang_api::protocol::client_key;
+use dujiang_api::{DcId, SlotRange, UnitId};
+use dujiang_drill::Failure;
+use futures_util::TryStreamExt as _;
+use tokio_postgres::Row;
+use tokio_postgres::types::ToSql;
+use uuid::Uuid;
+
+use super::report::UnitReport;
+use super::source::Primary;
+use crate::counterparty;
+
+/// House account: counterparty of deposits.
+pub(super) const CASH: &str = "cash";
+/// House account: funds in transit between units.
+pub(super) const IN_TRANSIT: &str = "in_transit";
+/// House account: funds that cannot be allocated yet.
+pub(super) const SUSPENSE: &str = "suspense";
+/// House account: unsettled outgoing interbank payments.
+pub(super) const CLEARING: &str = "clearing";
+/// House account: the bank's balance with the clearing system.
+pub(super) const NOSTRO: &str = "nostro";
+
+/// One unit's ledger.
+#[derive(Debug, Clone)]
+pub(super) struct Ledger {
+    /// The unit.
+    pub(super) unit: UnitId,
+    /// Slots it owns.
+    pub(super) slots: Vec<SlotRange>,
+    /// False until the bank has created its tables.
+    pub(super) initialized: bool,
+    /// Customer numbers.
+    pub(super) customers: BTreeSet<String>,
+    /// Accounts by number.
+    pub(super) accounts: BTreeMap<String, Account>,
+    /// Postings, each with its entries.
+    pub(super) postings: BTreeMap<Uuid, Posting>,
+    /// Open and ended holds.
+    pub(super) holds: BTreeMap<Uuid, Hold>,
+    /// The counterparty's transaction ID of each incoming payment, by posting.
+    pub(super) incoming: BTreeMap<Uuid, String>,
+    /// State of each recall of a cross-unit transfer, by the reversal's ID.
+    pub(super) recalls: BTreeMap<Uuid, String>,
+    /// Entries whose posting does not exist.
+    pub(super) orphans: Vec<(Uuid, Entry)>,
+    /// Messages to other units.
+    pub(super) messages: BTreeMap<Uuid, Message>,
+}
+
+/// A customer's account.
+#[derive(Debug, Clone)]
+pub(super) struct Account {
+    /// The owner.
+    pub(super) customer: String,
+    /// Currency code.
+    pub(super) currency: String,
+    /// Lowest balance allowed.
+    pub(super) limit_minor: i64,
+    /// Balance.
+    pub(super) balance_minor: i64,
+    /// Total of open holds.
+    pub(super) held_minor: i64,
+}
+
+/// A hold on an account.
+#[derive(Debug, Clone)]
+pub(super) struct Hold {
+    /// Account number.
+    pub(super) account: String,
+    /// Amount in minor units.
+    pub(super) amount_minor: i64,
+    /// Currency code.
+    pub(super) currency: String,
+    /// `open`, `captured`, `released`, `expired`.
+    pub(super) state: String,
+    /// The client's idempotency key.
+    pub(super) key: String,
+    /// The capturing posting.
+    pub(super) capture: Option<Uuid>,
+}
+
+/// A posting.
+#[derive(Debug, Clone)]
+pub(super) struct Posting {
+    /// `deposit`, `transfer`, ...
+    pub(super) kind: String,
+    /// `completed`, `in_transit`, `reversed`.
+    pub(super) state: String,
+    /// The originating account.
+    pub(super) account: String,
+    /// Payee.
+    pub(super) to_account: Option<String>,
+    /// Amount in minor units.
+    pub(super) amount_minor: i64,
+    /// Currency code.
+    pub(super) currency: String,
+    /// Idempotency key, scoped to the caller.
+    pub(super) key: Option<String>,
+    /// `transfer_in`: the `transfer_out` it belongs to.
+    pub(super) peer: Option<Uuid>,
+    /// The posting that this one reverses.
+    pub(super) reverses: Option<Uuid>,
+    /// Entries, oldest first.
+    pub(super) entries: Vec<Entry>,
+}
+
+/// An entry.
+#[derive(Debug, Clone)]
+pub(super) struct Entry {
+    /// Sequence number.
+    pub(super) sequence: i64,
+    /// Account number, or a house account.
+    pub(super) account: String,
+    /// Signed amount in minor units.
+    pub(super) amount_minor: i64,
+    /// Currency code.
+    pub(super) currency: String,
+    /// Balance of the account after it; none for house accounts.
+    pub(super) balance_after: Option<i64>,
+}
+
+/// A message to another unit.
+#[derive(Debug, Clone)]
+pub(super) struct Message {
+    /// `pending` or `done`.
+    pub(super) state: String,
+}
+
+impl Ledger {
+    /// All entries with their postings.
+    pub(super) fn entries(&self) -> impl Iterator<Item = (&Uuid, &Entry)> {
+        let attached =
+            self.postings.iter().flat_map(|(id, posting)| posting.entries.iter().map(move |e| (id, e)));
+        attached.chain(self.orphans.iter().map(|(id, entry)| (id, entry)))
+    }
+
+    pub(super) fn report(&self, dc: DcId, epoch: u64) -> UnitReport {
+        let mut balances_minor = BTreeMap::new();
+        for account in self.accounts.values() {
+            *balances_minor.entry(account.currency.clone()).or_default() += i128::from(account.balance_minor);
+        }
+        UnitReport {
+            dc,
+            epoch,
+            initialized: self.initialized,
+            accounts: self.accounts.len(),
+            postings: self.postings.len(),
+            entries: self.entries().count(),
+            balances_minor,
+        }
+    }
+}
+
+/// House accounts have names instead of numbers, and no row in `accounts`.
+pub(super) fn is_house(account: &str) -> bool {
+    account.starts_with(|first: char| first.is_ascii_lowercase())
+}
+
+/// Kinds of system-generated postings. The auditor recomputes their amounts; here they only have to balance.
+const SYSTEM_KINDS: [&str; 17] = [
+    "fee",
+    "time_deposit",
+    "time_deposit_paid",
+    "loan_drawn",
+    "deposit_accrual",
+    "interest",
+    "interest_tax",
+    "shortfall",
+    "fee_due",
+    "collection",
+    "repayment",
+    "loan_accrual",
+    "penalty_accrual",
+    "provision",
+    "member_settlement",
+    "year_end",
+    "write_off",
+];
+
+/// Whether the bank generated a posting without a client request.
+pub(super) fn is_system_posting(posting: &Posting) -> bool {
+    posting.key.is_none() && SYSTEM_KINDS.contains(&posting.kind.as_str())
+}
+
+/// Reads all tables in the open snapshot.
+pub(super) async fn read(primary: &Primary) -> Result<Ledger, Failure> {
+    let mut ledger = Ledger {
+        unit: primary.unit.clone(),
+        slots: primary.slots.clone(),
+        initialized: primary.is_initialized().await?,
+        customers: BTreeSet::new(),
+        accounts: BTreeMap::new(),
+        postings: BTreeMap::new(),
+        holds: BTreeMap::new(),
+        incoming: BTreeMap::new(),
+        recalls: BTreeMap::new(),
+        orphans: Vec::new(),
+        messages: BTreeMap::new(),
+    };
+    if !ledger.initialized {
+        return Ok(ledger);
+    }
+    for_each_row(primary, "customers", "SELECT customer FROM customers", |row| {
+        ledger.customers.insert(row.try_get(0)?);
+        Ok(())
+    })
+    .await?;
+    let query =
+        "SELECT account, customer, currency::text, limit_minor, balance_minor, held_minor FROM accounts";
+    for_each_row(primary, "accounts", query, |row| {
+        let account = Account {
+            customer: row.try_get(1)?,
+            currency: row.try_get(2)?,
+            limit_minor: row.try_get(3)?,
+            balance_minor: row.try_get(4)?,
+            held_minor: row.try_get(5)?,
+        };
+        ledger.accounts.insert(row.try_get(0)?, account);
+        Ok(())
+    })
+    .await?;
+    let query = "SELECT posting, kind::text, state::text, account, to_account, amount_minor, currency::text, \
+                 idempotency_key, peer_posting, reverses FROM postings";
+    for_each_row(primary, "postings", query, |row| {
+        ledger.postings.insert(row.try_get(0)?, posting(row)?);
+        Ok(())
+    })
+    .await?;
+    let query = "SELECT posting, entry, account, amount_minor, currency::text, balance_after FROM entries \
+                 ORDER BY entry";
+    for_each_row(primary, "entries", query, |row| {
+        let (id, entry) = (row.try_get(0)?, entry(row)?);
+        match ledger.postings.get_mut(&id) {
+            Some(posting) => posting.entries.push(entry),
+            None => ledger.orphans.push((id, entry)),
+        }
+        Ok(())
+    })
+    .await?;
+    let query = "SELECT hold, account, amount_minor, currency::text, state::text, idempotency_key, capture FROM holds";
+    for_each_row(primary, "holds", query, |row| {
+        ledger.holds.insert(row.try_get(0)?, hold(row)?);
+        Ok(())
+    })
+    .await?;
+    let query = format!(
+        "SELECT posting, coalesce(transaction_id, '') FROM payments_in WHERE bank = '{}'",
+        counterparty::CODE
+    );
+    for_each_row(primary, "payments_in", &query, |row| {
+        ledger.incoming.insert(row.try_get(0)?, row.try_get(1)?);
+        Ok(())
+    })
+    .await?;
+    for_each_row(primary, "recalls", "SELECT recall, state::text FROM recalls", |row| {
+        ledger.recalls.insert(row.try_get(0)?, row.try_get(1)?);
+        Ok(())
+    })
+    .await?;
+    for_each_row(primary, "dujiang_outbox", "SELECT message, state::text FROM dujiang_outbox", |row| {
+        ledger.messages.insert(row.try_get(0)?, Message { state: row.try_get(1)? });
+        Ok(())
+    })
+    .await?;
+    Ok(ledger)
+}
+
+fn posting(row: &Row) -> Result<Posting, tokio_postgres::Error> {
+    Ok(Posting {
+        kind: row.try_get(1)?,
+        state: row.try_get(2)?,
+        account: row.try_get(3)?,
+        to_account: row.try_get(4)?,
+        amount_minor: row.try_get(5)?,
+        currency: row.try_get(6)?,
+        key: row.try_get(7)?,
+        peer: row.try_get(8)?,
+        reverses: row.try_get(9)?,
+        entries: Vec::with_capacity(2),
+    })
+}
+
+fn hold(row: &Row) -> Result<Hold, tokio_postgres::Error> {
+    Ok(Hold {
+        account: row.try_get(1)?,
+        amount_minor: row.try_get(2)?,
+        currency: row.try_get(3)?,
+        state: row.try_get(4)?,
+        key: client_key(row.try_get(5)?).to_owned(),
+        capture: row.try_get(6)?,
+    })
+}
+
+fn entry(row: &Row) -> Result<Entry, tokio_postgres::Error> {
+    Ok(Entry {
+        sequence: row.try_get(1)?,
+        account: row.try_get(2)?,
+        amount_minor: row.try_get(3)?,
+        currency: row.try_get(4)?,
+        balance_after: row.try_get(5)?,
+    })
+}
+
+/// Streams rows, so that a table is in memory only once.
+async fn for_each_row(
+    primary: &Primary,
+    table: &'static str,
+    query: &str,
+    mut visit: impl FnMut(&Row) -> Result<(), tokio_postgres::Error>,
+) -> Result<(), Failure> {
+    let no_parameters: [&(dyn ToSql + Sync); 0] = [];
+    let rows = primary.client.query_raw(query, no_parameters).await.map_err(|e| primary.failed(table, &e))?;
+    let mut rows = std::pin::pin!(rows);
+    while let Some(row) = rows.try_next().await.map_err(|e| primary.failed(table, &e))? {
+        visit(&row).map_err(|e| primary.failed(table, &e))?;
+    }
+    Ok(())
+}

@@ -1,0 +1,224 @@
+//! Connects to each unit's primary and waits until no messages are in flight.
+
+use std::error::Error;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use dujiang_api::{DcId, SlotRange, UnitId};
+use dujiang_drill::Failure;
+use dujiang_drill::environment::{Environment, ReplicaEndpoint};
+use dujiang_pki::Identity;
+use dujiang_pki::postgres::Tls;
+use tokio::time::Instant;
+use tokio_postgres::types::{FromSqlOwned, ToSql};
+use tokio_postgres::{Client, Config};
+
+use super::report::{Rule, Violations};
+use crate::counterparty;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// Polls between progress messages.
+const POLLS_PER_MESSAGE: u32 = 10;
+
+/// A unit and the connection settings of its replicas.
+#[derive(Debug, Clone)]
+pub struct UnitSource {
+    /// The unit.
+    pub unit: UnitId,
+    /// Slots it owns.
+    pub slots: Vec<SlotRange>,
+    /// Its replicas.
+    pub servers: Vec<Server>,
+}
+
+/// Connection settings of one replica.
+#[derive(Debug, Clone)]
+pub struct Server {
+    /// Its data center.
+    pub dc: DcId,
+    /// Address, database, role and password.
+    pub config: Config,
+    /// PEM file with the client certificate and key.
+    pub identity: PathBuf,
+}
+
+impl UnitSource {
+    /// All units of the bank.
+    pub fn all(environment: &Environment) -> Vec<Self> {
+        let units = environment.units.iter();
+        units
+            .map(|(name, unit)| Self {
+                unit: name.clone(),
+                slots: unit.slots.clone(),
+                servers: unit.replicas.iter().map(Server::new).collect(),
+            })
+            .collect()
+    }
+}
+
+impl Server {
+    fn new((dc, replica): (&DcId, &ReplicaEndpoint)) -> Self {
+        let mut config = Config::new();
+        config.host(&replica.host).port(replica.port).dbname(&replica.database).user(&replica.user);
+        config
+            .password(&replica.password.0)
+            .application_name("dujiang-verify")
+            .connect_timeout(CONNECT_TIMEOUT);
+        Self { dc: dc.clone(), config, identity: replica.certificate.clone() }
+    }
+
+    /// Opens a session over mutual TLS.
+    pub async fn connect(&self) -> Result<Client, Box<dyn Error + Send + Sync>> {
+        let identity = Identity::from_file(&self.identity)?;
+        let tls = Tls::new(&identity, identity.name().dc().unwrap_or(&self.dc))?;
+        let (client, connection) = dujiang_pki::postgres::connect(&self.config, &tls).await?;
+        // The client's next query reports any connection error.
+        tokio::spawn(connection);
+        Ok(client)
+    }
+}
+
+/// If one of these tables exists, all must.
+const TABLES: [&str; 7] =
+    ["customers", "accounts", "postings", "entries", "holds", "recalls", "dujiang_outbox"];
+
+/// Counts undelivered messages, and payments to which the simulated counterparty will still respond.
+const PENDING: &str = "
+    SELECT (SELECT count(*) FROM dujiang_outbox WHERE state = 'pending')
+        + (SELECT count(*) FROM payments_out WHERE next_attempt IS NOT NULL AND bank = $1
+            AND (creditor_account LIKE 'back-%' OR creditor_account NOT LIKE '%9'))";
+
+/// A connection to a unit's primary.
+pub(crate) struct Primary {
+    pub(crate) unit: UnitId,
+    pub(crate) slots: Vec<SlotRange>,
+    pub(crate) dc: DcId,
+    pub(crate) epoch: u64,
+    pub(crate) client: Client,
+}
+
+impl Primary {
+    pub(crate) fn failed(&self, subject: &str, error: &tokio_postgres::Error) -> Failure {
+        Failure::because(format!("cannot read {subject} of {}", self.unit), error)
+    }
+
+    /// Runs a query that returns one value.
+    pub(crate) async fn value<T: FromSqlOwned>(
+        &self,
+        subject: &str,
+        query: &str,
+        params: &[&(dyn ToSql + Sync)],
+    ) -> Result<T, Failure> {
+        self.client
+            .query_one(query, params)
+            .await
+            .and_then(|row| row.try_get(0))
+            .map_err(|e| self.failed(subject, &e))
+    }
+
+    /// Starts a repeatable-read transaction.
+    pub(crate) async fn begin_snapshot(&self) -> Result<(), Failure> {
+        // The snapshot is taken by the first query, not by BEGIN.
+        self.client
+            .batch_execute("BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY; SELECT count(*) FROM pg_class")
+            .await
+            .map_err(|e| self.failed("a snapshot", &e))
+    }
+
+    /// Whether the bank has created its tables, which it does on first use of a unit.
+    pub(crate) async fn is_initialized(&self) -> Result<bool, Failure> {
+        let query =
+            "SELECT EXISTS (SELECT FROM unnest($1::text[]) AS name WHERE to_regclass(name) IS NOT NULL)";
+        self.value("the list of tables", query, &[&TABLES.as_slice()]).await
+    }
+
+    async fn pending(&self) -> Result<i64, Failure> {
+        if !self.is_initialized().await? {
+            return Ok(0);
+        }
+        self.value("pending messages", PENDING, &[&counterparty::CODE]).await
+    }
+}
+
+/// Connects to all primaries once no message is in flight, or at the timeout. A second writable replica is a
+/// violation.
+pub(super) async fn settled_primaries(
+    sources: &[UnitSource],
+    timeout: Duration,
+    violations: &mut Violations,
+    progress: &mut impl FnMut(&str),
+) -> Result<Vec<Primary>, Failure> {
+    let (mut deadline, mut smallest_backlog) = (Instant::now() + timeout, i64::MAX);
+    for poll in 0_u32.. {
+        let last = Instant::now() >= deadline;
+        // Reconnect each time, because a failover may be in progress.
+        let waiting = match primaries(sources).await {
+            Ok((connections, stale)) => {
+                let mut pending = 0;
+                for primary in &connections {
+                    pending += primary.pending().await?;
+                }
+                if pending == 0 || last {
+                    for (unit, dc) in stale {
+                        let subject = format!("the replica in {dc} is a second primary");
+                        violations.add(Rule::SplitBrain, Some(&unit), subject);
+                    }
+                    return Ok(connections);
+                }
+                if pending < smallest_backlog {
+                    (deadline, smallest_backlog) = (Instant::now() + timeout, pending);
+                }
+                format!("{pending} cross-unit messages and interbank responses")
+            }
+            Err(error) if last => return Err(error),
+            Err(error) => error.to_string(),
+        };
+        if poll % POLLS_PER_MESSAGE == 0 {
+            progress(&format!("waiting for {waiting}"));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+    unreachable!("the loop ends at its deadline")
+}
+
+pub(crate) type StalePrimaries = Vec<(UnitId, DcId)>;
+
+pub(crate) async fn primaries(sources: &[UnitSource]) -> Result<(Vec<Primary>, StalePrimaries), Failure> {
+    let mut connections = Vec::with_capacity(sources.len());
+    let mut stale = Vec::new();
+    for source in sources {
+        let mut best: Option<Primary> = None;
+        let mut reasons = Vec::new();
+        for server in &source.servers {
+            match connect(server).await {
+                Ok(Some((client, epoch))) => {
+                    let (unit, slots, dc) = (source.unit.clone(), source.slots.clone(), server.dc.clone());
+                    let this = Primary { unit, slots, dc, epoch, client };
+                    let (newest, other) = match best.take() {
+                        Some(best) if best.epoch > this.epoch => (best, Some(this)),
+                        best => (this, best),
+                    };
+                    stale.extend(other.map(|other| (other.unit, other.dc)));
+                    best = Some(newest);
+                }
+                Ok(None) => reasons.push(format!("{} is a standby", server.dc)),
+                Err(error) => reasons.push(format!("{}: {error}", server.dc)),
+            }
+        }
+        let missing = || Failure::failed(format!("{} has no primary: {}", source.unit, reasons.join(", ")));
+        connections.push(best.ok_or_else(missing)?);
+    }
+    Ok((connections, stale))
+}
+
+/// A connection and the epoch in the fence; `None` if the server is a standby.
+async fn connect(server: &Server) -> Result<Option<(Client, u64)>, Box<dyn Error + Send + Sync>> {
+    let client = server.connect().await?;
+    let standby: bool = client.query_one("SELECT pg_is_in_recovery()", &[]).await?.try_get(0)?;
+    if standby {
+        return Ok(None);
+    }
+    let epoch: i64 = client.query_one("SELECT epoch FROM dujiang.fence", &[]).await?.try_get(0)?;
+    Ok(Some((client, u64::try_from(epoch).unwrap_or_default())))
+}

@@ -1,0 +1,59 @@
+//! Opens and funds the accounts of a load, evenly across units, and starts the load.
+
+use dujiang_bank_domain::{Currency, Money};
+use dujiang_drill::Failure;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::generator::BankGenerator;
+use super::mix::Mix;
+use crate::load::{Client, Load, Options};
+use crate::request::Request;
+
+const CONCURRENCY: usize = 16;
+const DEPOSIT_MINOR: i64 = 10_000_000;
+/// Some accounts start low, to exercise rejections for insufficient funds.
+const LOW_DEPOSIT_MINOR: i64 = 3_000;
+const LOW_DEPOSIT_EVERY: usize = 16;
+const OVERDRAFT_MINOR: i64 = 50_000;
+const OVERDRAFT_EVERY: usize = 5;
+
+/// Opens about `accounts` accounts, at least two per unit, and starts sending `mix`.
+pub async fn start(options: &Options, accounts: u32, mix: Mix) -> Result<Load<Request>, Failure> {
+    let client = options.client()?;
+    let per_unit = (accounts as usize).div_ceil(options.environment.units.len()).max(2);
+    let mut accounts = Vec::new();
+    for customers in client.routing_keys(&options.run, per_unit) {
+        let openings =
+            customers.into_iter().enumerate().map(|(index, customer)| open_funded(&client, index, customer));
+        accounts.push(stream::iter(openings).buffered(CONCURRENCY).try_collect().await?);
+    }
+    Ok(Load::spawn(options, client, BankGenerator::new(options.seed, mix, accounts)))
+}
+
+async fn open_funded(client: &Client, index: usize, customer: String) -> Result<String, Failure> {
+    let limit_minor = if index.is_multiple_of(OVERDRAFT_EVERY) { -OVERDRAFT_MINOR } else { 0 };
+    let minor = if index % LOW_DEPOSIT_EVERY == 1 { LOW_DEPOSIT_MINOR } else { DEPOSIT_MINOR };
+    let account = open_account(client, index, &customer, limit_minor).await?;
+    let deposit = Request::Deposit { account: account.clone(), amount: Money::new(minor, Currency::CNY) };
+    client.require(&format!("{customer}-deposit"), index, &deposit).await?;
+    Ok(account)
+}
+
+/// Creates a customer with one account and returns its number. Idempotent for each customer.
+pub(crate) async fn open_account(
+    client: &Client,
+    gateway_index: usize,
+    customer: &str,
+    limit_minor: i64,
+) -> Result<String, Failure> {
+    let request =
+        Request::OpenCustomer { customer: customer.to_owned(), name: format!("Customer {customer}") };
+    client.require(&format!("{customer}-open"), gateway_index, &request).await?;
+    let request =
+        Request::OpenAccount { customer: customer.to_owned(), currency: Currency::CNY, limit_minor };
+    Ok(client
+        .require(&format!("{customer}-account"), gateway_index, &request)
+        .await?
+        .account
+        .unwrap_or_default())
+}

@@ -1,0 +1,7 @@
+//! Tests of the ledger checker against a real PostgreSQL server.
+
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod fixture;
+mod postgres;
+mod verify;

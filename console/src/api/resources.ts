@@ -1,0 +1,41 @@
+/** Requests to the generic resource and operation endpoints. */
+
+const dryRunQuery = (dryRun: boolean) => (dryRun ? '?dry_run=true' : '');
+
+/** Fetches all pages. */
+export async function listResources(plural: string, after = ''): Promise<Resource[]> {
+  const page = await get<{ items: Resource[]; next?: string }>(apiPath(plural) + (after && `?${new URLSearchParams({ after })}`));
+  return page.next ? [...page.items, ...(await listResources(plural, page.next))] : page.items;
+}
+
+/** Updates `original` unless it has changed, or creates a resource if there is no original. */
+export function putResource(plural: string, draft: ResourceDraft, original: Resource | undefined, dryRun: boolean) {
+  const name = (original ?? draft).metadata?.name;
+  if (!name) throw new ApiError({ code: 'console.name_required', title: '', status: 0 });
+  // The server keeps omitted metadata, but the user has removed it.
+  const body = { ...draft, metadata: { owners: [], finalizers: [], ...draft.metadata, labels: draft.metadata?.labels ?? {} } };
+  return send<Resource>('PUT', apiPath(plural, name) + dryRunQuery(dryRun), body, precondition(original?.metadata.revision));
+}
+
+/** Returns nothing if deleted, an operation if approval is required, or the resource if it has finalizers. */
+export const deleteResource = (plural: string, { metadata }: Resource, dryRun: boolean) =>
+  send<Resource | undefined>('DELETE', apiPath(plural, metadata.name) + dryRunQuery(dryRun), undefined, precondition(metadata.revision));
+
+/** Starts operations for one dialog. Resubmitting the same parameters reuses the idempotency key. */
+export class OperationStarter {
+  private readonly keys = new Map<string, string>();
+
+  start(type: string, params: unknown): Promise<Operation> {
+    const body = JSON.stringify([type, params]);
+    const key = this.keys.get(body) ?? crypto.getRandomValues(new Uint32Array(4)).join('-');
+    this.keys.set(body, key);
+    return send('POST', '/v1/operations', { type, params }, { 'idempotency-key': key });
+  }
+
+  validate(type: string, params: unknown): Promise<Operation> {
+    return send('POST', `/v1/operations${dryRunQuery(true)}`, { type, params });
+  }
+}
+
+export const controlOperation = ({ metadata }: Operation, verb: 'approve' | 'reject' | 'pause' | 'resume' | 'cancel') =>
+  send<OperationResponse>('POST', apiPath('operations', metadata.name, verb));

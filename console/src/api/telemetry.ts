@@ -1,0 +1,35 @@
+/** Metric and log queries. */
+
+export const SCRAPE_INTERVAL_MS = 10_000;
+const QUERY_TIMEOUT_MS = 30_000;
+
+/** Calls the Prometheus HTTP API and converts its error format to `ApiError`. */
+export async function prometheus<T>(path: string, parameters: Record<string, string> = {}): Promise<T> {
+  try {
+    return (await get<{ data: T }>(`/api/v1/${path}?${new URLSearchParams(parameters)}`, QUERY_TIMEOUT_MS)).data;
+  } catch (error) {
+    const detail = error instanceof ApiError ? (error.problem as { error?: string }).error : undefined;
+    throw detail === undefined ? error : new ApiError({ code: 'console.query_failed', title: '', status: 400, detail });
+  }
+}
+
+export const instantQuery = (query: string) => prometheus<Vector>('query', { query });
+
+export async function rangeQuery(query: string, range: TimeRange): Promise<ChartData> {
+  const steps = alignRange(range);
+  const parameters = { query, start: String(steps.start), end: String(steps.end), step: String(steps.step) };
+  return toChartData(await prometheus<Matrix>('query_range', parameters), steps);
+}
+
+/** Runs the panels' queries over the window that ends at `now`. */
+export const queryPanels = (panels: Panel[], now: number, windowMs: number) =>
+  Promise.all(panels.map(({ query }) => rangeQuery(query, { from: now - windowMs, to: now, last: null })));
+
+/** `query` holds keywords and `name=value` terms; `level` is the minimum level. Empty values match everything. */
+export type LogFilter = Record<'query' | 'dc' | 'unit' | 'level', string>;
+
+/** Returns log lines, newest first. Times are in milliseconds; `before` is the previous page's `next`. */
+export function searchLogs(filter: LogFilter, page: { from: number; to?: number | undefined; limit: number; before?: string }) {
+  const [from = '', to = ''] = [page.from, page.to].map((ms) => (ms === undefined ? '' : new Date(ms).toISOString()));
+  return get<LogPage>(`/v1/logs${queryString({ ...filter, ...page, from, to, limit: String(page.limit) })}`, QUERY_TIMEOUT_MS);
+}

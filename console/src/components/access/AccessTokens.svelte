@@ -1,0 +1,65 @@
+<!-- Lists, creates and revokes the access tokens of a user or service account. -->
+<script lang="ts">
+  import { onMount } from 'svelte';
+
+  let { user }: { user: string } = $props();
+
+  const DAY_S = 24 * 60 * 60;
+  const DAYS_MAX = { service: 366, user: 30 };
+
+  const mutation = new Mutation();
+  const path = $derived(`/v1/users/${encodeURIComponent(user)}/tokens`);
+  const daysMax = $derived(user === session.user ? DAYS_MAX.user : DAYS_MAX.service);
+  let tokens = $state.raw<AccessToken[]>([]);
+  let form = $state({ label: '', days: 30 });
+  let secret = $state('');
+
+  const load = async () => {
+    tokens = (await get<AccessTokenList>(path)).items;
+  };
+
+  onMount(() => void mutation.run(load));
+
+  const revoke = (id: string) =>
+    mutation.run(async () => {
+      await send('DELETE', `${path}/${id}`);
+      await load();
+    });
+
+  async function create(event: SubmitEvent) {
+    event.preventDefault();
+    await mutation.run(async () => {
+      const body = { label: form.label, ttl_s: form.days * DAY_S };
+      secret = (await send<AccessTokenResponse>('POST', path, body)).secret;
+      await load();
+    });
+  }
+</script>
+
+<h3>{t().tokens.title}</h3>
+<p class="muted">{t().tokens.description}</p>
+{#if secret}<Secret title={t().tokens.created} texts={[secret]} note={t().tokens.note} />{/if}
+<ul class="item-list more">
+  {#each tokens as token (token.id)}
+    <li>
+      <div>
+        <strong>{token.label || token.id}</strong>
+        <p class="small muted">
+          {token.used_at > token.created_at ? t().tokens.used(formatTime(token.used_at)) : t().tokens.unused} ·
+          {t().tokens.expires(formatTime(token.expires_at))}
+        </p>
+      </div>
+      <button type="button" disabled={mutation.busy} onclick={() => revoke(token.id)}>
+        {t().tokens.revoke} <span class="sr-only">{token.label || token.id}</span>
+      </button>
+    </li>
+  {:else}
+    <li class="muted">{t().empty}</li>
+  {/each}
+</ul>
+<form onsubmit={create}>
+  <label>{t().tokens.label} <input name="label" maxlength="100" required bind:value={form.label} /></label>
+  <label>{t().tokens.days} <input type="number" name="days" min="1" max={daysMax} required bind:value={form.days} /></label>
+  <ErrorMessage problem={mutation.problem} />
+  <div><button disabled={mutation.busy}>{t().tokens.create}</button></div>
+</form>

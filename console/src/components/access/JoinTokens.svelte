@@ -1,0 +1,61 @@
+<!-- Lists, creates and revokes the tokens with which a host joins a data center. -->
+<script lang="ts">
+  let { dc }: { dc: string } = $props();
+
+  const POLL_MS = 5_000;
+
+  const tokens = new Query<JoinToken[]>();
+  const mutation = new Mutation();
+  const text = $derived(t().join);
+  let hours = $state(1);
+  let created = $state.raw<{ command: string; token: JoinToken } | null>(null);
+
+  const fetchTokens = async () => (await get<JoinTokenList>('/v1/tokens')).items.filter((token) => token.dc === dc);
+  const revoke = (id: string) => mutation.run(() => send('DELETE', apiPath('tokens', id)).then(() => tokens.load(fetchTokens)));
+
+  async function onsubmit() {
+    created = await createJoinToken(dc, hours);
+    void tokens.load(fetchTokens);
+  }
+
+  $effect(() => tokens.poll(POLL_MS, fetchTokens));
+</script>
+
+<Section title={text.title}>
+  {#snippet aside()}
+    <div class="toolbar">
+      <ActionButton label={text.create} permission="tokens.write">
+        {#snippet dialog(close)}
+          <FormDialog title={text.create} effects={text.effects(dc)} hasResult={!!created} {onsubmit} onclose={() => { close(); created = null; }}>
+            <DurationSelect label={text.validity} bind:hours />
+            {#snippet result()}
+              <CopyField label={text.command} value={created?.command ?? ''} />
+              <p class="more muted">{text.note}</p>
+              {#if created?.token.pending_approval}<p>{t().approval.required}</p>{/if}
+            {/snippet}
+          </FormDialog>
+        {/snippet}
+      </ActionButton>
+    </div>
+  {/snippet}
+  <ul class="item-list">
+    {#each tokens.value ?? [] as { id, created_by, created_at, expires_at, used, pending_approval } (id)}
+      <li>
+        <p><strong>{id}</strong> <span class="muted">{text.created(created_by, formatTime(created_at))}</span></p>
+        {#if used}
+          {text.used(formatTime(used.at))}
+        {:else if Date.parse(expires_at) <= live.now}
+          {text.expired}
+        {:else}
+          <div class="toolbar">
+            {#if pending_approval}<a href="/operations">{t().states.awaiting}</a>{:else}{t().tokens.expires(formatTime(expires_at))}{/if}
+            <ActionButton label={t().tokens.revoke} permission="tokens.write" onclick={() => revoke(id)} />
+          </div>
+        {/if}
+      </li>
+    {:else}
+      {#if tokens.value}<li class="muted">{t().empty}</li>{/if}
+    {/each}
+  </ul>
+  <ErrorMessage problem={mutation.problem ?? tokens.problem} />
+</Section>

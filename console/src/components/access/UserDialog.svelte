@@ -1,0 +1,57 @@
+<!-- Creates or edits a user, or resets their credentials. Some changes require approval. -->
+<script lang="ts">
+  let { user, onclose }: { user: User | null; onclose: () => void } = $props();
+
+  const mutation = new Mutation();
+  // svelte-ignore state_referenced_locally
+  const { name = '', display = '', roles = [], disabled = false, service = false, revision } = user ?? {};
+  const form = $state({ name, display, disabled, service });
+  let globalRoles = $state(roles.filter((grant) => !isScoped(grant)));
+  let scopedRoles = $state(roles.filter(isScoped).join(' '));
+  let password = $state('');
+  let pending = $state.raw<OperationResponse>();
+
+  const grants = $derived([...globalRoles, ...parseGrants(scopedRoles)]);
+
+  function showResult(response: User | OperationResponse) {
+    if ('spec' in response) pending = response;
+    else password = response.one_time_password ?? '';
+  }
+
+  async function onsubmit() {
+    const { name, ...fields } = form;
+    showResult(await send('PUT', apiPath('users', name), { ...fields, roles: grants } satisfies UserRequest, precondition(revision)));
+  }
+
+  const reset = () => mutation.run(async () => showResult(await send('POST', apiPath('users', name, 'reset'), {})));
+</script>
+
+<FormDialog title={name || t().users.create} submitLabel={t().save} disabled={grants.length === 0} hasResult={!!(password || pending)} {mutation} {onsubmit} {onclose}>
+  {#if !user}
+    <label>{t().signIn.user} <input required pattern="[a-z0-9]([a-z0-9\-]*[a-z0-9])?" maxlength="63" autocapitalize="none" bind:value={form.name} /></label>
+  {/if}
+  <label>{t().users.display} <input maxlength="100" bind:value={form.display} /></label>
+  <fieldset>
+    <legend>{t().users.roles}</legend>
+    {#each Object.entries(t().roles) as [role, label] (role)}
+      <label><input type="checkbox" value={role} bind:group={globalRoles} /> {label} <span class="muted">{translate(t().roleDescriptions, role)}</span></label>
+    {/each}
+  </fieldset>
+  <label>{t().users.scopedRoles} <input placeholder="operator@chengdu-1" autocapitalize="none" spellcheck="false" bind:value={scopedRoles} /></label>
+  {#if user}
+    <label><input type="checkbox" bind:checked={form.disabled} /> {t().users.disabled}</label>
+  {:else}
+    <label><input type="checkbox" bind:checked={form.service} /> {t().users.service}</label>
+  {/if}
+  {#snippet buttons()}
+    {#if user && !service}<button type="button" disabled={mutation.busy} onclick={reset}>{t().users.reset}</button>{/if}
+  {/snippet}
+  {#snippet result()}
+    {#if pending}
+      <p class="subtitle">{t().approval.required}</p>
+      {#if pending.password_share}<Secret title={t().approval.share(1, form.name)} texts={[pending.password_share]} note={t().approval.shareNote} />{/if}
+    {:else}
+      <Secret title={t().users.password(form.name)} texts={[password]} note={t().users.note} />
+    {/if}
+  {/snippet}
+</FormDialog>

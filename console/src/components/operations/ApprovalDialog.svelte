@@ -1,0 +1,31 @@
+<!-- Four-eyes approval: shows an operation's summary and potential data loss, and approves or rejects it. -->
+<script lang="ts">
+  let { operation, onclose }: { operation: Operation; onclose: () => void } = $props();
+
+  const mutation = new Mutation();
+  const { spec, status } = $derived(operation);
+  let share = $state('');
+
+  const onsubmit = async () => (share = (await controlOperation(operation, 'approve')).password_share ?? '');
+  const reject = () => mutation.run(() => controlOperation(operation, 'reject').then(onclose));
+</script>
+
+<FormDialog title={operationTitle(operation)} submitLabel={t().approval.approve} effects={t().effects[spec.type]} hasResult={!!share} {mutation} {onsubmit} {onclose}>
+  <p lang="en">{requestSummary(operation)}</p>
+  <Properties items={[[t().fields.requested_by, spec.requested_by], [t().approval.deadline, status.approval && formatTime(status.approval.expires_at)]]} />
+  {#if status.approval?.data_loss && spec.type !== 'suspend-sync'}
+    {@const { lag, unreported_ms, reason, to } = status.approval.data_loss}
+    <h3><StatusLabel tone="critical">{t().approval.dataLoss(to)}</StatusLabel></h3>
+    <Properties
+      items={[
+        [t().fields.lag_bytes, lag ? formatBytes(lag.bytes) : t().values.unknown],
+        [t().fields.lag_time, lag && t().duration(lag.lag_ms)],
+        [t().fields.lag_transactions, lag?.transactions],
+        [t().fields.reason, reason],
+      ]}
+    />
+    {#if unreported_ms > 0}<p>{t().approval.unreported(unreported_ms)}</p>{/if}
+  {/if}
+  {#snippet buttons()}<button type="button" disabled={mutation.busy} onclick={reject}>{t().approval.reject}</button>{/snippet}
+  {#snippet result()}<Secret title={t().approval.share(2, spec.params['user'])} texts={[share]} note={t().approval.shareNote} />{/snippet}
+</FormDialog>

@@ -1,0 +1,42 @@
+<!-- Configures and starts a drill on a data center or unit. -->
+<script lang="ts">
+  let { kind, object }: { kind: 'datacenters' | 'units'; object: string } = $props();
+
+  const MOVES = 3;
+  /** Observation time after a crash, and the pause between moves. */
+  const UNIT_SECONDS = 3;
+
+  const starter = new OperationStarter();
+  const text = $derived(t().drill);
+  let moving = $state(false);
+  let seconds = $state(15);
+  let rate = $state(60);
+
+  const faults = $derived.by(() => {
+    if (kind === 'units') return moving ? [text.move(object)] : [text.killPrimary(object), text.failover([object])];
+    const units = live.units.filter(({ status }) => status.home === object).map(({ metadata }) => metadata.name);
+    return [text.kill(object, seconds), ...(units.length > 0 ? [text.failover(units)] : [])];
+  });
+
+  async function onsubmit() {
+    const params = { kind, object, rate, seconds: kind === 'units' ? UNIT_SECONDS : seconds, ...(moving && { moves: MOVES }) };
+    navigate(pathTo('operations', (await starter.start('drill', params)).metadata.name));
+  }
+</script>
+
+<ActionButton label={t().workflows.drill} permission="operations.create">
+  {#snippet dialog(onclose)}
+    <FormDialog title={t().workflows.drill} effects={[text.load, ...faults, text.verify]} {onsubmit} {onclose}>
+      {#if kind === 'units'}
+        <fieldset>
+          <legend>{text.scenario}</legend>
+          <label><input type="radio" name="scenario" value={false} bind:group={moving} /> {text.crash}</label>
+          <label><input type="radio" name="scenario" value={true} bind:group={moving} /> {text.moves(MOVES)}</label>
+        </fieldset>
+      {:else}
+        <label>{text.outage} <input type="number" min="1" max="3600" required bind:value={seconds} /></label>
+      {/if}
+      <label>{text.rate} <input type="number" min="1" max="5000" required bind:value={rate} /></label>
+    </FormDialog>
+  {/snippet}
+</ActionButton>

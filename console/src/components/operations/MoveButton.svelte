@@ -1,0 +1,10 @@
+<!-- Opens the move dialog, unless the unit has an unfinished operation. -->
+<script lang="ts">
+  let { view, preferred }: { view: UnitView; preferred?: string } = $props();
+
+  const busy = $derived(live.operations.some((operation) => targetUnit(operation) === view.unit.metadata.name && !isFinished(operation)));
+</script>
+
+<ActionButton primary label={t().workflows.move} permission="operations.create" blocked={busy && t().operations.inProgress}>
+  {#snippet dialog(onclose)}<MoveDialog {view} {preferred} {onclose} />{/snippet}
+</ActionButton>

@@ -1,0 +1,22 @@
+<!-- The buttons that apply to an operation's state: review, withdraw, pause, resume and cancel. -->
+<script lang="ts">
+  let { operation, onreview }: { operation: Operation; onreview: () => void } = $props();
+
+  const mutation = new Mutation();
+  const isRequester = $derived(operation.spec.requested_by === session.user);
+</script>
+
+<div class="toolbar">
+  {#if operation.status.state === 'awaiting'}
+    <ActionButton primary label="{t().approval.review}…" permission="operations.approve" blocked={isRequester && t().approval.required} onclick={onreview} />
+    {#if isRequester}
+      <button type="button" onclick={() => mutation.run(() => controlOperation(operation, 'reject'))}>{t().approval.withdraw}</button>
+    {/if}
+  {:else if operation.status.step?.irreversible}
+    <span class="muted">{t().operations.irreversible}</span>
+  {/if}
+  {#each availableControls(operation) as verb (verb)}
+    <ActionButton label={t().operations.controls[verb]} permission="operations.create" onclick={() => mutation.run(() => controlOperation(operation, verb))} />
+  {/each}
+  <ErrorMessage problem={mutation.problem} />
+</div>

@@ -1,0 +1,26 @@
+<!-- Operations and evidence reports, newest first. -->
+<script lang="ts">
+  let { operations, reports = [] }: { operations: Operation[]; reports?: EvidenceSummary[] } = $props();
+
+  const fields = $derived(t().fields);
+  const columns = $derived([fields.operation, fields.status, fields.started_at, { numeric: fields.duration }, fields.requested_by]);
+</script>
+
+<div>
+  <Table label={t().nav.operations} {columns} items={operationHistory(operations, reports)} key={({ id }) => id}>
+    {#snippet row({ id, operation, evidence, startedAt })}
+      {@const state = operation ? displayState(operation) : evidence!.outcome}
+      <td><a href={pathTo('operations', id)}>{operation ? operationTitle(operation) : evidence?.subject}</a></td>
+      <td><StatusLabel tone={stateTone(state)}>{t().states[state]}</StatusLabel></td>
+      <td>{formatTime(startedAt)}</td>
+      <td class="number">{operation && state !== 'awaiting' ? t().duration(elapsedMs(operation, live.now)) : '–'}</td>
+      <td>{(operation?.spec ?? evidence)?.requested_by}</td>
+    {/snippet}
+  </Table>
+</div>
+
+<style>
+  @media (width < 720px) {
+    div :global(tr > :nth-last-child(-n + 2)) { display: none; }
+  }
+</style>

@@ -1,0 +1,47 @@
+<!-- Runs a failover preflight check: a test promotion of a standby's copy, and certificate checks. -->
+<script lang="ts">
+  let { view, onclose }: { view: UnitView; onclose: () => void } = $props();
+
+  const POLL_MS = 1_000;
+
+  const check = new Query<PreflightStatus>();
+  const text = $derived(t().preflight);
+  // svelte-ignore state_referenced_locally
+  let dc = $state(standbysOf(view)[0] ?? '');
+  let id = $state('');
+
+  async function onsubmit() {
+    ({ id } = await send<PreflightStatus>('POST', '/v1/preflight-checks', { unit: view.unit.metadata.name, dc, test_promotion: true }));
+  }
+
+  const fetchCheck = async () => (check.value?.findings ? check.value : get<PreflightStatus>(apiPath('preflight-checks', id)));
+  $effect(() => (id ? check.poll(POLL_MS, fetchCheck) : undefined));
+</script>
+
+<FormDialog title={text.title} submitLabel={text.run} effects={text.effects(dc)} hasResult={!!id} {onsubmit} {onclose}>
+  <label>
+    {t().fields.dc}
+    <select required bind:value={dc}>{#each standbysOf(view) as standby (standby)}<option>{standby}</option>{/each}</select>
+  </label>
+  {#snippet result()}
+    <p class="subtitle">{t().resources.located(view.unit.metadata.name, dc)}</p>
+    {#if check.value?.findings}
+      {@const { test_promotion: test, certificates } = check.value.findings}
+      {#if test?.outcome === 'promoted'}
+        <p><StatusLabel tone="ok">{text.promoted(test.promoted_ms)}</StatusLabel></p>
+      {:else if test}
+        <p><StatusLabel tone={stateTone(test.outcome)}>{text[test.outcome]}</StatusLabel> <span lang="en">{test.reason}</span></p>
+      {/if}
+      {#each certificates.filter(({ error }) => error) as { process, error } (process)}
+        <p><StatusLabel tone="critical">{text.certificateInvalid(process)}</StatusLabel> <span lang="en">{error}</span></p>
+      {:else}
+        <p><StatusLabel tone="ok">{text.certificatesValid}</StatusLabel></p>
+      {/each}
+    {:else if !check.problem || check.problem.code === 'control.not_leader'}
+      <!-- Only the leader knows of a check that the agent has not started. -->
+      <StatusLabel tone="warning">{check.value?.progress ?? t().states.pending}</StatusLabel>
+    {:else}
+      <ErrorMessage problem={check.problem} />
+    {/if}
+  {/snippet}
+</FormDialog>

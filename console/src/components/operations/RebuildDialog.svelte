@@ -1,0 +1,19 @@
+<!-- Confirms a standby rebuild and shows its progress. -->
+<script lang="ts">
+  let { view, dc, onclose }: { view: UnitView; dc: string; onclose: () => void } = $props();
+
+  const TYPE = 'request-rebuild';
+  const starter = new OperationStarter();
+  const unit = $derived(view.unit.metadata.name);
+  let request = $state.raw<RebuildRequest>();
+
+  const onsubmit = async () => (request = (await starter.start(TYPE, { unit, dc })).status.result as RebuildRequest);
+</script>
+
+<FormDialog title="{t().workflows[TYPE]} {t().resources.located(unit, dc)}" effects={t().effects[TYPE]} hasResult={!!request} {onsubmit} {onclose}>
+  {#snippet result()}
+    {@const progress = rebuildProgress(view, request!)}
+    <p>{t().rebuild[progress]}</p>
+    {#if progress === 'failed'}<p lang="en">{view.replicas[dc]?.report?.health?.last_request?.error}</p>{/if}
+  {/snippet}
+</FormDialog>

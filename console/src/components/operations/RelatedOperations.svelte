@@ -1,0 +1,11 @@
+<!-- The most recent operations on some resources of one kind. -->
+<script lang="ts">
+  let { plural, names }: { plural: string; names: string[] } = $props();
+
+  const MAX_ROWS = 10;
+  const operations = $derived(live.operations.filter((operation) => names.some((name) => affects(operation, plural, name))));
+</script>
+
+{#if operations.length > 0}
+  <Section title={t().overview.recent}><OperationTable operations={operations.slice(0, MAX_ROWS)} /></Section>
+{/if}

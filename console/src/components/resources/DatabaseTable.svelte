@@ -1,0 +1,28 @@
+<!-- Database replicas with their state and replication lag. -->
+<script lang="ts">
+  let { items }: { items: Database[] } = $props();
+
+  const fields = $derived(t().fields);
+  const lagColumns = $derived([fields.lag_bytes, fields.lag_time, fields.lag_transactions].map((numeric) => ({ numeric })));
+  const columns = $derived([fields.name, fields.status, fields.replication, ...lagColumns, fields.position]);
+</script>
+
+<Table label={t().nav.databases} {columns} {items} key={({ view, dc }) => `${view.unit.metadata.name}/${dc}`}>
+  {#snippet row({ view, dc })}
+    {@const unit = view.unit.metadata.name}
+    {@const { position, error, note } = view.replicas[dc]?.report ?? {}}
+    {@const isPrimary = dc === view.unit.status.home}
+    {@const lag = isPrimary ? undefined : view.rpo.lag?.[dc]}
+    {@const tone = databaseTone({ view, dc })}
+    <th class="nowrap"><a href={pathTo('databases', unit, dc)}>{t().resources.located(unit, dc)}</a></th>
+    <td>
+      <StatusLabel {tone}>{t().replicas[replicaState(view.replicas[dc])]}</StatusLabel>
+      {#if error || (tone !== 'ok' && view.replicas[dc]?.reporting)}<p class="small muted" lang="en">{error ?? note}</p>{/if}
+    </td>
+    <td class="nowrap">{isPrimary ? '–' : t().databases.modes[replicationMode(view, dc)]}</td>
+    <td class="number">{formatMetric(lag?.bytes, 'bytes')}</td>
+    <td class="number">{lag ? t().duration(lag.lag_ms) : '–'}</td>
+    <td class="number">{lag?.transactions ?? '–'}</td>
+    <td><code>{position ? `${position.timeline}@${position.flushed}` : '–'}</code></td>
+  {/snippet}
+</Table>

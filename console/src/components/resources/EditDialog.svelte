@@ -1,0 +1,63 @@
+<!-- Creates or edits a resource of any kind, as a form or as YAML, with dry-run validation. -->
+<script lang="ts">
+  import { onMount } from 'svelte';
+
+  interface Props {
+    title: string;
+    kind: KindInfo;
+    resource?: Resource;
+    /** Suggested values for a new resource. */
+    template?: (() => ResourceDraft) | undefined;
+    onsaved: (resource: Resource) => void;
+    onclose: () => void;
+  }
+
+  let { title, kind, resource, template, onsaved, onclose }: Props = $props();
+
+  // The revision at the time of opening detects concurrent changes.
+  // svelte-ignore state_referenced_locally
+  const original = resource;
+  const mutation = new Mutation();
+  let root = $state.raw<JsonSchema>();
+  let draft = $state.raw<ResourceDraft>({});
+  let tab = $state<'form' | 'yaml'>('form');
+
+  const specSchema = $derived(root?.properties?.['spec'] ?? {});
+  const metadataSchema = original ? { properties: { labels: {} } } : { properties: { name: { type: 'string' }, labels: {} }, required: ['name'] };
+  const changes = $derived(original && root ? changedFields(toDraft(original), draft) : []);
+
+  onMount(() =>
+    mutation.run(async () => {
+      root = await get<JsonSchema>(apiPath('schemas', kind.plural));
+      const blank = { apiVersion: 'dujiang/v1', kind: kind.kind, metadata: { name: '' }, spec: initialValue(specSchema, root) };
+      draft = original ? toDraft(original) : { ...blank, ...template?.() };
+    }),
+  );
+</script>
+
+<FormDialog
+  {title}
+  {mutation}
+  {onclose}
+  submitLabel={t().save}
+  disabled={!root}
+  effects={changes.map(({ path, before, after }) => `${path}: ${formatValue(before) || '–'} → ${formatValue(after) || '–'}`)}
+  onvalidate={() => putResource(kind.plural, draft, original, true)}
+  onsubmit={async () => onsaved(await putResource(kind.plural, draft, original, false))}
+>
+  {#if root}
+    <div class="tabs">
+      {#each ['form', 'yaml'] as const as name (name)}
+        <button type="button" aria-current={tab === name} onclick={() => (tab = name)}>{t().resources.tabs[name]}</button>
+      {/each}
+    </div>
+    {#if tab === 'yaml'}
+      <YamlInput attributes={{ 'aria-label': 'YAML' }} value={draft} onchange={(value) => (draft = isObject(value) ? value : {})} />
+    {:else}
+      {#each [['metadata', metadataSchema], ['spec', specSchema]] as const as [path, schema] (path)}
+        <SchemaField {schema} {root} {path} problem={mutation.problem} value={draft[path]} onchange={(value) => (draft = { ...draft, [path]: value })} />
+      {/each}
+    {/if}
+    <p class="muted">{t().resources.manifest}</p>
+  {/if}
+</FormDialog>

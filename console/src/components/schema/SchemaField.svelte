@@ -1,0 +1,123 @@
+<!-- Renders a form control for a JSON Schema, recursively. Maps and unions are edited as YAML. -->
+<script lang="ts">
+  import SchemaField from './SchemaField.svelte';
+
+  interface Props {
+    schema: JsonSchema;
+    /** The schema that `$ref` is relative to. */
+    root: JsonSchema;
+    /** Empty for the top-level object. */
+    label?: string;
+    /** The field path, as in the server's validation errors. */
+    path: string;
+    required?: boolean;
+    problem: ErrorDetails | null;
+    value: unknown;
+    /** `undefined` omits the field. */
+    onchange: (value: unknown) => void;
+  }
+
+  let { schema: unresolved, root, label = '', path, required = true, problem, value, onchange }: Props = $props();
+
+  const id = $props.id();
+  const schema = $derived(resolveSchema(unresolved, root));
+  /** The item schema of an array, or else the schema itself. */
+  const element = $derived(schema.items ? resolveSchema(schema.items, root) : schema);
+  const items = $derived<unknown[]>(Array.isArray(value) ? value : []);
+  const fields = $derived(isObject(value) ? value : {});
+  const invalid = $derived(problem?.errors?.some(({ field }) => field === path) ?? false);
+  const attributes = $derived({ id, required, 'aria-invalid': invalid, 'aria-describedby': `${id}-hint` });
+
+  // A reference offers the existing resources. If they cannot be listed, it is a text field.
+  const referenced = new Query<Resource[]>();
+  const plural = $derived(discovery.kinds.find(({ kind }) => kind === element.references)?.plural);
+  $effect(() => {
+    if (plural) void referenced.load(() => listResources(plural));
+  });
+  const choices = $derived(element.enum ?? (plural && !referenced.problem ? (referenced.value ?? []).map(({ metadata }) => metadata.name) : null));
+  const options = $derived([...new Set([...(choices ?? []), ...[value ?? []].flat().map(String)])]);
+  const optionLabel = (option: string) => (element.enum ? translate(t().values, option) : option);
+  const toggle = (option: string) => onchange(items.includes(option) ? items.filter((item) => item !== option) : [...items, option]);
+</script>
+
+{#snippet hint()}
+  <p id="{id}-hint" class="small muted" lang="en">{schema.description?.replaceAll('`', '')}</p>
+{/snippet}
+
+{#if schema.properties || schema.items}
+  <fieldset class:invalid>
+    {#if label}
+      <legend>
+        {#if required || schema.items}
+          {label}
+        {:else}
+          <label>
+            <input type="checkbox" bind:checked={() => value != null, (set) => onchange(set ? initialValue(schema, root) : undefined)} />
+            {label}
+          </label>
+        {/if}
+      </legend>
+      {@render hint()}
+    {/if}
+    {#if schema.items && choices}
+      <div class="toolbar">
+        {#each options as option (option)}
+          <label><input type="checkbox" checked={items.includes(option)} onchange={() => toggle(option)} /> {optionLabel(option)}</label>
+        {/each}
+      </div>
+    {:else if schema.items}
+      <div class="fields nested">
+        {#each items as item, index (`${index}/${items.length}`)}
+          {@const replace = (...next: unknown[]) => onchange([...items.slice(0, index), ...next, ...items.slice(index + 1)])}
+          <div class="item">
+            <SchemaField schema={element} {root} label="{label} {index + 1}" path="{path}[{index}]" {problem} value={item} onchange={replace} />
+            <button type="button" onclick={() => replace()}>{t().resources.remove}</button>
+          </div>
+        {/each}
+        <p><button type="button" onclick={() => onchange([...items, initialValue(element, root)])}>{t().resources.add}</button></p>
+      </div>
+    {:else if required || value != null}
+      <div class="fields" class:nested={label}>
+        {#each schemaFields(schema) as { name, ...field } (name)}
+          <SchemaField
+            {...field}
+            {root}
+            {problem}
+            label={translate(t().fields, name)}
+            path="{path}.{name}"
+            value={fields[name]}
+            onchange={(next) => onchange({ ...fields, [name]: next })}
+          />
+        {/each}
+      </div>
+    {/if}
+  </fieldset>
+{:else}
+  <div class:invalid>
+    <label for={id}>{label}</label>
+    {#if choices}
+      <select {...attributes} bind:value={() => value ?? '', (next) => onchange(next || undefined)}>
+        <option value="">{required ? '' : t().resources.default}</option>
+        {#each options as option (option)}<option value={option}>{optionLabel(option)}</option>{/each}
+      </select>
+    {:else if schema.type === 'boolean'}
+      <input {...attributes} type="checkbox" required={false} bind:checked={() => !!(value ?? schema.default), onchange} />
+    {:else if schema.type === 'integer' || schema.type === 'number'}
+      {@const limits = { min: schema.minimum, max: schema.maximum, step: schema.type === 'number' ? 'any' : 1 }}
+      <input {...attributes} {...limits} type="number" bind:value={() => value, (next) => onchange(next ?? undefined)} />
+    {:else if schema.type === 'string'}
+      <input {...attributes} autocapitalize="none" spellcheck="false" bind:value={() => value, (next) => onchange(next || undefined)} />
+    {:else}
+      <YamlInput {attributes} {value} {onchange} />
+    {/if}
+    {@render hint()}
+  </div>
+{/if}
+
+<style>
+  label[for], fieldset > legend { margin-bottom: 2px; font-weight: 600; }
+  .invalid > :is(label, legend) { color: var(--critical); }
+  .fields { display: grid; gap: var(--s3); }
+  .nested { margin-top: var(--s2); padding-left: var(--s3); border-left: 2px solid var(--border); }
+  .item { display: grid; grid-template-columns: 1fr auto; gap: var(--s2); align-items: end; }
+</style>

@@ -1,0 +1,36 @@
+<!-- Displays a JSON value recursively. Its schema provides the field order, descriptions and links to other resources. -->
+<script lang="ts">
+  import SchemaValue from './SchemaValue.svelte';
+
+  let { value, schema: unresolved = {}, root }: { value: unknown; schema?: JsonSchema | undefined; root: JsonSchema } = $props();
+
+  const schema = $derived(selectVariant(resolveSchema(unresolved, root), value));
+  const plural = $derived(discovery.kinds.find(({ kind }) => kind === schema.references)?.plural);
+</script>
+
+{#if formatValue(value) === ''}
+  –
+{:else if Array.isArray(value)}
+  <ul class={value.some(isObject) ? 'objects' : 'toolbar'}>
+    {#each value as item, index (index)}<li><SchemaValue value={item} schema={schema.items} {root} /></li>{/each}
+  </ul>
+{:else if isObject(value)}
+  <dl>
+    {#each new Set([...(schema.required ?? []), ...Object.keys(value)]) as name (name)}
+      {@const field = schema.properties?.[name]}
+      <dt class="muted" title={field?.description}>{field ? translate(t().fields, name) : name}</dt>
+      <dd><SchemaValue value={value[name]} schema={field} {root} /></dd>
+    {/each}
+  </dl>
+{:else if plural}
+  <a href={pathTo(plural, String(value))}>{value}</a>
+{:else if schema.format === 'date-time'}
+  {formatTime(String(value))}
+{:else}
+  {schema.enum || schema.type === 'boolean' ? translate(t().values, String(value)) : value}
+{/if}
+
+<style>
+  dl { display: grid; grid-template-columns: min(25%, 170px) minmax(0, 1fr); gap: 6px var(--s3); overflow-wrap: anywhere; }
+  .objects > li + li { margin-top: var(--s2); padding-top: var(--s2); border-top: 1px solid var(--border); }
+</style>

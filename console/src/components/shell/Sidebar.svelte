@@ -1,0 +1,85 @@
+<!-- Grouped navigation, filtered by permission. Discovered kinds and application reports appear automatically. -->
+<script lang="ts">
+  /** Built-in pages by group, each with the permission that it needs. */
+  const PAGES = {
+    workloads: { applications: 'status.read', units: 'status.read', databases: 'status.read' },
+    infrastructure: { datacenters: 'status.read', operations: 'resources.read' },
+    observability: { alerts: 'metrics.read', explore: 'metrics.read' },
+    security: { users: 'users.read', audit: 'audit.read' },
+  };
+
+  const link = (name: string) => ({ href: pathTo(name), label: translate(t().nav, name) });
+  const permitted = (pages: Record<string, string>) => Object.entries(pages).flatMap(([name, action]) => (session.can(action) ? link(name) : []));
+  const isBuiltIn = (plural: string) => Object.values(PAGES).some((pages) => plural in pages);
+
+  const reports = $derived(
+    Object.entries(live.applications).flatMap(([application, { spec }]) =>
+      (spec.reports?.items ?? []).map(({ name, title }) => ({ href: pathTo('reports', application, name), label: localize(title) })),
+    ),
+  );
+  const groups = $derived({
+    '': [{ href: '/', label: t().nav.overview }],
+    workloads: permitted(PAGES.workloads),
+    infrastructure: permitted(PAGES.infrastructure),
+    other: discovery.kinds.flatMap(({ plural }) => (!isBuiltIn(plural) && discovery.can('resources.read', plural) ? link(plural) : [])),
+    observability: permitted(PAGES.observability),
+    reports: session.can('reports.read') ? reports : [],
+    security: permitted(PAGES.security),
+  });
+  const active = $derived(Object.values(groups).flat().find(({ href }) => `${route.path}/`.startsWith(`${href}/`)));
+  const unsilenced = $derived(alerts.firing.filter(({ alert }) => !alerts.silenceOf(alert)));
+  let menuOpen = $state(false);
+  let accountOpen = $state(false);
+
+  $effect(() => {
+    document.title = [route.path.split('/').slice(2).at(-1), active?.label, 'Dujiang'].filter(Boolean).join(' · ');
+    return () => (document.title = 'Dujiang');
+  });
+</script>
+
+<header>
+  <div class="sidebar" class:collapsed={!menuOpen}>
+    <div class="bar">
+      <a class="brand" href="/"><Logo /> Dujiang</a>
+      <button class="menu" type="button" aria-expanded={menuOpen} onclick={() => (menuOpen = !menuOpen)}>{t().nav.menu}</button>
+    </div>
+    <nav aria-label={t().nav.menu}>
+      {#each Object.entries(groups).filter(([, links]) => links.length > 0) as [group, links] (group)}
+        <div role="group" aria-label={translate(t().nav, group) || undefined}>
+          {#if group}<p class="small muted" aria-hidden="true">{translate(t().nav, group)}</p>{/if}
+          {#each links as { href, label } (href)}
+            <a {href} aria-current={href === active?.href ? 'page' : undefined} onclick={() => (menuOpen = false)}>
+              {label}
+              {#if href === '/alerts' && unsilenced[0]}<span class="count {unsilenced[0].tone}">{unsilenced.length}</span>{/if}
+            </a>
+          {/each}
+        </div>
+      {/each}
+    </nav>
+    <div class="bar account">
+      <button class="quiet" type="button" onclick={() => (accountOpen = true)}>{session.user}</button>
+      <Preferences />
+    </div>
+  </div>
+</header>
+{#if accountOpen}<AccountDialog onclose={() => (accountOpen = false)} />{/if}
+
+<style>
+  header { background: var(--surface); box-shadow: 0 0 0 1px var(--border); }
+  .bar { display: flex; flex-wrap: wrap; align-items: center; justify-content: space-between; padding: var(--s2); }
+  .account { border-top: 1px solid var(--border); }
+  a { display: flex; gap: var(--s2); align-items: center; padding: 6px var(--s3); border-radius: var(--radius); color: var(--foreground); text-decoration: none; }
+  .brand { font-size: var(--large); font-weight: 650; }
+  nav { flex: 1; padding: var(--s2); overflow-y: auto; }
+  p { padding: var(--s4) var(--s3) var(--s1); font-weight: 600; }
+  nav a:is(:hover, [aria-current]) { background: var(--accent-soft); color: var(--accent-strong); }
+  .count { padding: 0 6px; border-radius: 9px; background: var(--warning); color: var(--surface); font-weight: 600; }
+  .count.critical { background: var(--critical); }
+  @media (width >= 900px) {
+    .sidebar { position: sticky; top: 0; display: flex; flex-direction: column; height: 100vh; }
+    .menu { display: none; }
+  }
+  @media (width < 900px) {
+    .collapsed :is(nav, .account) { display: none; }
+  }
+</style>

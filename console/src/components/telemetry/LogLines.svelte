@@ -1,0 +1,112 @@
+<!-- Log lines that expand to show their fields. -->
+<script lang="ts">
+
+  interface Props {
+    lines: LogEntry[];
+    /** Returns the URL of a trace. */
+    trace: (id: string) => string;
+    /** The time of the line under the pointer. */
+    hoveredTime?: number | null;
+  }
+
+  let { lines, trace, hoveredTime = $bindable(null) }: Props = $props();
+
+  /** Fields are rendered only for expanded lines. */
+  let open = $state<Record<string, boolean>>({});
+  const stringify = (value: unknown) => (typeof value === 'string' ? value : JSON.stringify(value));
+</script>
+
+<ol>
+  {#each lines as line (line.key)}
+    {@const tone = logTone(line)}
+    <li onpointerenter={() => (hoveredTime = Date.parse(line.time))} onpointerleave={() => (hoveredTime = null)}>
+      <details bind:open={() => open[line.key] ?? false, (isOpen) => (open[line.key] = isOpen)}>
+        <summary>
+          <time datetime={line.time}>{formatTimestamp(line.time)}</time>
+          <span class="process">{line.process}</span>
+          <span class="message" lang="en">
+            {#if tone}<StatusLabel {tone}><span class="sr-only">{line.level}</span></StatusLabel>{/if}{line.message}
+          </span>
+        </summary>
+        {#if open[line.key]}
+          <dl>
+            {#each Object.entries({ level: line.level, dc: line.dc, unit: line.unit, ...line.fields }) as [name, value] (name)}
+              {#if value !== undefined}<dt>{name}</dt><dd>{stringify(value)}</dd>{/if}
+            {/each}
+            {#if line.trace}<dt>trace</dt><dd>{line.trace} <a href={trace(line.trace)}>{t().logs.trace}</a></dd>{/if}
+          </dl>
+        {/if}
+      </details>
+    </li>
+  {/each}
+</ol>
+
+<style>
+  li {
+    border-bottom: 1px solid var(--border);
+    /* Defers the layout of off-screen lines. */
+    content-visibility: auto;
+    contain-intrinsic-height: auto 27px;
+  }
+
+  summary {
+    display: grid;
+    grid-template-columns: max-content 64px 1fr;
+    gap: 0 var(--s3);
+    padding: 4px 0;
+    font-size: var(--small);
+    list-style: none;
+    cursor: pointer;
+  }
+
+  summary::-webkit-details-marker {
+    display: none;
+  }
+
+  summary:hover {
+    background: var(--accent-soft);
+  }
+
+  time,
+  .process {
+    color: var(--muted);
+  }
+
+  .process {
+    overflow: hidden;
+    text-overflow: ellipsis;
+  }
+
+  .message {
+    min-width: 0;
+    overflow-wrap: anywhere;
+  }
+
+  dl {
+    display: grid;
+    grid-template-columns: max-content 1fr;
+    gap: 0 var(--s3);
+    padding: var(--s1) 0 var(--s3) var(--s4);
+    font-family: var(--mono);
+    font-size: var(--small);
+    overflow-wrap: anywhere;
+  }
+
+  dt {
+    color: var(--muted);
+  }
+
+  dd a {
+    font-family: var(--font);
+  }
+
+  @media (width < 720px) {
+    summary {
+      grid-template-columns: max-content 1fr;
+    }
+
+    .message {
+      grid-column: 1 / -1;
+    }
+  }
+</style>

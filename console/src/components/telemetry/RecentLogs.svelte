@@ -1,0 +1,39 @@
+<!-- The latest log lines that match a filter. -->
+<script lang="ts">
+
+  let { title, query = '', dc = '', unit = '' }: { title?: string; query?: string; dc?: string; unit?: string } = $props();
+
+  const MAX_LINES = 10;
+  const WINDOW_MS = 24 * 3_600_000;
+  const POLL_MS = 5_000;
+
+  const results = new Query<LogEntry[]>();
+
+  const allowed = $derived(session.can('logs.read'));
+
+  $effect(() => {
+    if (!allowed) return;
+    // Excludes trace spans, which are logged at debug level.
+    const filter: LogFilter = { query, dc, unit, level: 'info' };
+    return results.poll(POLL_MS, async () =>
+      toLogEntries((await searchLogs(filter, { from: live.now - WINDOW_MS, limit: MAX_LINES })).lines),
+    );
+  });
+
+  const path = (logs: string) => explorePath({ last: '1d', logs, dc, unit });
+</script>
+
+{#if allowed}
+  <Section title={title ?? t().fields.logs}>
+    {#snippet aside()}<a href={path(query)}>{t().viewAll}</a>{/snippet}
+    {#if results.problem}
+      <TelemetryError problem={results.problem} signal="logs" />
+    {:else if !results.value}
+      <Loading />
+    {:else if results.value.length === 0}
+      <p class="empty">{t().logs.none}</p>
+    {:else}
+      <LogLines lines={results.value} trace={(id) => path(`trace=${id}`)} />
+    {/if}
+  </Section>
+{/if}

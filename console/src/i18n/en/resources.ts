@@ -1,0 +1,137 @@
+/** English messages: the overview and the resource pages. */
+import { duration } from './common';
+
+function headline({ units, notServing, risk }: Summary): string {
+  const [first, ...others] = notServing;
+  if (units === 0) return 'No units';
+  if (!first) {
+    const serving = units === 1 ? 'The unit is serving' : `All ${units} units are serving`;
+    if (!risk) return `${serving}; no data at risk`;
+    return risk.outcome.name === 'lossy'
+      ? `${serving}; ${risk.unit} could lose data if ${risk.home} fails`
+      : `${serving}; ${risk.unit} needs a manual failover if ${risk.home} fails`;
+  }
+  const { unit, state, sinceMs } = first;
+  const more = others.length > 0 ? `; ${others.length} more not serving` : '';
+  if (state.name === 'unreachable') return `The primary of ${unit} is unreachable${more}`;
+  const activity = state.name === 'electing' ? 'failing over' : state.name;
+  return `${unit} has been ${activity} for ${duration(sinceMs)}${more}`;
+}
+
+const unitList = (units: string[]) => (units.length === 1 ? units[0] : `${units.length} units`);
+
+function notice(subject: Notice['subject']): string {
+  switch (subject.name) {
+    case 'unverified':
+      return `Replication of some commits of ${subject.unit} in ${subject.dc} is unverified`;
+    case 'replicaError':
+      return `The database of ${subject.unit} in ${subject.dc} reports an error`;
+    case 'drift':
+      return `Configuration drift: ${subject.setting} of ${subject.unit} was overridden in ${subject.dc}`;
+    case 'degraded':
+      return `Durability of ${unitList(subject.units)} is degraded`;
+    case 'manual':
+      return `Automatic failover is unavailable for ${unitList(subject.units)}`;
+    case 'failovers':
+      return `${subject.unit} has failed over ${subject.count} times in a row`;
+    case 'agent':
+      return `${subject.dc} is unreachable${subject.ageMs === null ? '' : ` (${duration(subject.ageMs)})`}`;
+    case 'gateway':
+      return `The gateway of ${subject.dc} is unreachable`;
+    case 'instance':
+      return `${subject.instance} in ${subject.dc} is not ready`;
+    case 'approval':
+      return `An operation requested by ${subject.requester} is awaiting approval`;
+    case 'noLeader':
+      return 'The control plane has no leader; failover is unavailable';
+    case 'store':
+      return 'The control store is low on space';
+    case 'unreadable':
+      return `The resource ${subject.key} is corrupt`;
+  }
+}
+
+function rpo(risk: FailoverRisk): string {
+  if (risk.name === 'lossy') return risk.lagMs === undefined ? 'Unknown' : `Up to ${duration(risk.lagMs)} of writes`;
+  return { lossless: 'No data loss', manual: 'Manual failover', transitioning: '–' }[risk.name];
+}
+
+export const messages = {
+  notice,
+  rpo,
+  overview: {
+    headline,
+    inventory: (dcs: number, ready: number, total: number) => `Data centers: ${dcs} · Instances ready: ${ready} of ${total}`,
+    warnings: 'Warnings',
+    errorRate: 'Error rate',
+    recent: 'Recent operations',
+    more: (count: number) => `${count} more units`,
+  },
+  topology: {
+    title: 'Topology',
+    gateways: 'Gateway traffic',
+    region: (name: string) => `Region ${name}`,
+    risk: 'If the primary fails',
+    candidate: (dc: string) => `Fails over to ${dc}`,
+    held: (count: number) => `${count} requests held`,
+    failing: (rate: string) => `${rate} errors/s`,
+    caughtUp: 'Caught up',
+    lag: (ms: number) => `Lag ${duration(ms)}`,
+  },
+  legend: {
+    requests: 'Client requests',
+    primary: 'Primary, with request rate',
+    synchronous: 'Synchronous standby',
+    asynchronous: 'Asynchronous standby',
+    move: 'Current or recent move',
+  },
+  resources: {
+    tabs: { overview: 'Overview', details: 'Details', form: 'Form', yaml: 'YAML' },
+    kinds: { datacenter: 'data center', application: 'application', unit: 'unit' },
+    healthy: (healthy: number, total: number) => `${healthy} of ${total} healthy`,
+    located: (name: string, dc: string) => `${name} in ${dc}`,
+    create: (kind: string) => `Create ${kind}`,
+    edit: 'Edit',
+    add: 'Add',
+    remove: 'Remove',
+    default: 'Default',
+    validate: 'Validate',
+    valid: 'Dry run succeeded. Nothing was changed.',
+    manifest: 'The platform manifest is not updated. Make the same change there to keep it.',
+    delete: 'Delete',
+    deleteWarning: 'Deletion cannot be undone.',
+    confirmName: (name: string) => `Type ${name} to confirm`,
+    terminating: 'Terminating',
+  },
+  replicas: {
+    unreachable: 'Unreachable',
+    init: 'Initializing',
+    clone: 'Cloning',
+    rewind: 'Rewinding',
+    rebuild: 'Rebuilding',
+    damaged: 'Damaged',
+    stopped: 'Stopped',
+    starting: 'Starting',
+    detached: 'Detached',
+    streaming: 'Streaming',
+    connecting: 'Connecting',
+    primary: 'Primary',
+    closed: 'Primary, not accepting connections',
+  },
+  databases: {
+    modes: { synchronous: 'Synchronous', asynchronous: 'Asynchronous', none: 'Not streaming' },
+    replay: { running: 'running', paused: 'paused', delayed: 'delayed' },
+    streaming: (count: number, total: number) => `${count}/${total} streaming`,
+    damage: 'Damage',
+    remedy: 'Remedy',
+    quarantine: 'Quarantined files',
+  },
+  instances: {
+    states: { ready: 'Ready', unready: 'Not ready', absent: 'Not started', unknown: 'Unknown' },
+    ready: (ready: number, total: number) => `${ready} of ${total} ready`,
+  },
+  datacenters: {
+    states: { serving: 'Serving', drained: 'Drained', gatewayDown: 'Gateway unreachable', unreachable: 'Unreachable' },
+    load: (percent: number, cpus: number) => `${percent}% of ${cpus} CPUs`,
+  },
+};

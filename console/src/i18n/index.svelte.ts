@@ -1,0 +1,51 @@
+/** Language selection and localized formatting. */
+
+const catalogs = { en, zh } satisfies Record<string, Messages>;
+
+type Language = keyof typeof catalogs;
+
+const KEY = 'dujiang.language';
+
+function initial(): Language {
+  const stored = localStorage.getItem(KEY);
+  if (stored !== null && stored in catalogs) return stored as Language;
+  return navigator.language.startsWith('zh') ? 'zh' : 'en';
+}
+
+let current = $state<Language>(initial());
+
+export const language = {
+  get current() {
+    return current;
+  },
+  set current(next: Language) {
+    current = next;
+    localStorage.setItem(KEY, next);
+  },
+};
+
+/** The messages of the selected language. */
+export function t(): Messages {
+  return catalogs[current];
+}
+
+/** Translates a server-defined name, or else converts it to sentence case. */
+export function translate(labels: Record<string, string>, name: string): string {
+  const key = name.toLowerCase().replaceAll(' ', '_');
+  return Object.hasOwn(labels, key) ? labels[key]! : name.replace(/[_-]/g, ' ').replace(/^./, (first) => first.toUpperCase());
+}
+
+/** Selects the current language of a text that an application provides. */
+export const localize = (text: ReportSpec['title']) => (typeof text === 'string' ? text : text[current]);
+
+export function operationTitle({ spec }: Operation): string {
+  return t().operations.describe(spec) ?? `${translate(t().workflows, spec.type)} ${spec.target?.name ?? ''}`;
+}
+
+export const formatRate = (rate: number | undefined) => (rate === undefined ? '–' : t().perSecond(formatNumber(rate)));
+
+export function formatMetric(value: number | null | undefined, unit: Panel['unit']): string {
+  if (value == null) return '–';
+  if (unit === 'seconds') return value < 1 ? `${formatNumber(value * 1_000)} ms` : t().duration(value * 1_000);
+  return unit === 'bytes' ? formatBytes(value) : unit === 'ratio' ? `${Math.round(value * 100)}%` : formatCompact(value);
+}

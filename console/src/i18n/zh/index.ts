@@ -1,0 +1,9 @@
+/** Chinese messages. */
+import type { Messages } from '../en';
+import * as access from './access';
+import * as common from './common';
+import * as operations from './operations';
+import * as resources from './resources';
+import * as telemetry from './telemetry';
+
+export const zh: Messages = { ...common.messages, ...access.messages, ...operations.messages, ...resources.messages, ...telemetry.messages };

@@ -1,0 +1,137 @@
+/** Chinese messages: the overview and the resource pages. */
+import { duration } from './common';
+
+function headline({ units, notServing, risk }: Summary): string {
+  const [first, ...others] = notServing;
+  if (units === 0) return '暂无单元';
+  if (!first) {
+    const serving = `全部 ${units} 个单元服务正常`;
+    if (!risk) return `${serving}，无数据丢失风险`;
+    return risk.outcome.name === 'lossy'
+      ? `${serving}；若 ${risk.home} 故障，${risk.unit} 可能丢失数据`
+      : `${serving}；若 ${risk.home} 故障，${risk.unit} 需要手动切换`;
+  }
+  const { unit, state, sinceMs } = first;
+  const more = others.length > 0 ? `；另有 ${others.length} 个单元未提供服务` : '';
+  if (state.name === 'unreachable') return `单元 ${unit} 的主库不可达${more}`;
+  const activity = state.name === 'electing' ? '故障切换' : state.name === 'moving' ? '迁移' : '初始化';
+  return `单元 ${unit} 正在${activity}，已持续 ${duration(sinceMs)}${more}`;
+}
+
+const unitList = (units: string[]) => (units.length === 1 ? `${units[0]} ` : `${units.length} 个单元`);
+
+function notice(subject: Notice['subject']): string {
+  switch (subject.name) {
+    case 'unverified':
+      return `无法确认 ${subject.unit} 在 ${subject.dc} 的提交是否已全部复制`;
+    case 'replicaError':
+      return `${subject.unit} 在 ${subject.dc} 的数据库报错`;
+    case 'drift':
+      return `配置漂移：${subject.unit} 在 ${subject.dc} 的 ${subject.setting} 被覆盖`;
+    case 'degraded':
+      return `${unitList(subject.units)}的持久性已降级`;
+    case 'manual':
+      return `${unitList(subject.units)}无法自动故障切换`;
+    case 'failovers':
+      return `${subject.unit} 已连续故障切换 ${subject.count} 次`;
+    case 'agent':
+      return `${subject.dc} 不可达${subject.ageMs === null ? '' : `（${duration(subject.ageMs)}）`}`;
+    case 'gateway':
+      return `${subject.dc} 的网关不可达`;
+    case 'instance':
+      return `${subject.dc} 的 ${subject.instance} 未就绪`;
+    case 'approval':
+      return `${subject.requester} 申请的操作待审批`;
+    case 'noLeader':
+      return '控制平面没有主节点，无法执行故障切换';
+    case 'store':
+      return '控制平面存储空间不足';
+    case 'unreadable':
+      return `资源 ${subject.key} 已损坏`;
+  }
+}
+
+function rpo(risk: FailoverRisk): string {
+  if (risk.name === 'lossy') return risk.lagMs === undefined ? '未知' : `最多丢失 ${duration(risk.lagMs)}的写入`;
+  return { lossless: '零数据丢失', manual: '需手动切换', transitioning: '–' }[risk.name];
+}
+
+export const messages = {
+  notice,
+  rpo,
+  overview: {
+    headline,
+    inventory: (dcs: number, ready: number, total: number) => `数据中心：${dcs} · 就绪实例：${ready}/${total}`,
+    warnings: '警告',
+    errorRate: '错误速率',
+    recent: '最近操作',
+    more: (count: number) => `其余 ${count} 个单元`,
+  },
+  topology: {
+    title: '拓扑',
+    gateways: '网关流量',
+    region: (name: string) => `地域 ${name}`,
+    risk: '主库故障时',
+    candidate: (dc: string) => `切换至 ${dc}`,
+    held: (count: number) => `已暂存 ${count} 个请求`,
+    failing: (rate: string) => `错误 ${rate}/秒`,
+    caughtUp: '已追平',
+    lag: (ms: number) => `延迟 ${duration(ms)}`,
+  },
+  legend: {
+    requests: '客户端请求',
+    primary: '主库及请求速率',
+    synchronous: '同步备库',
+    asynchronous: '异步备库',
+    move: '进行中或最近的迁移',
+  },
+  resources: {
+    tabs: { overview: '概览', details: '详情', form: '表单', yaml: 'YAML' },
+    kinds: { datacenter: '数据中心', application: '应用', unit: '单元' },
+    healthy: (healthy: number, total: number) => `共 ${total} 个，${healthy} 个正常`,
+    located: (name: string, dc: string) => `${name} · ${dc}`,
+    create: (kind: string) => `创建${kind}`,
+    edit: '编辑',
+    add: '添加',
+    remove: '移除',
+    default: '默认',
+    validate: '校验',
+    valid: '试运行通过，未做任何变更。',
+    manifest: '此操作不会更新平台清单。如需保留变更，请同步修改清单。',
+    delete: '删除',
+    deleteWarning: '删除后无法恢复。',
+    confirmName: (name: string) => `请输入 ${name} 以确认`,
+    terminating: '删除中',
+  },
+  replicas: {
+    unreachable: '不可达',
+    init: '初始化中',
+    clone: '克隆中',
+    rewind: '回退中',
+    rebuild: '重建中',
+    damaged: '已损坏',
+    stopped: '已停止',
+    starting: '启动中',
+    detached: '已断开',
+    streaming: '流复制中',
+    connecting: '连接中',
+    primary: '主库',
+    closed: '主库，不接受连接',
+  },
+  databases: {
+    modes: { synchronous: '同步', asynchronous: '异步', none: '复制中断' },
+    replay: { running: '回放中', paused: '已暂停', delayed: '延迟回放' },
+    streaming: (count: number, total: number) => `${count}/${total} 复制中`,
+    damage: '损坏原因',
+    remedy: '处理方法',
+    quarantine: '已隔离的文件',
+  },
+  instances: {
+    states: { ready: '就绪', unready: '未就绪', absent: '未启动', unknown: '未知' },
+    ready: (ready: number, total: number) => `${ready}/${total} 就绪`,
+  },
+  datacenters: {
+    states: { serving: '服务中', drained: '已摘流', gatewayDown: '网关不可达', unreachable: '不可达' },
+    load: (percent: number, cpus: number) => `${percent}%（${cpus} 核）`,
+  },
+};

@@ -1,0 +1,10 @@
+<!-- Toolbar button that issues access tokens for an application without an external identity provider. -->
+<script lang="ts">
+  let { name }: { name: string } = $props();
+</script>
+
+{#if live.applications[name] && !live.applications[name].spec.auth}
+  <ActionButton label={t().appToken.title} permission="app-tokens.issue">
+    {#snippet dialog(onclose)}<AppTokenDialog {name} {onclose} />{/snippet}
+  </ActionButton>
+{/if}

@@ -1,0 +1,11 @@
+<!-- Toolbar buttons of a data center: drain or undrain, and drill. -->
+<script lang="ts">
+  let { name }: { name: string } = $props();
+
+  const type = $derived(live.status?.drained?.[name] ? 'undrain' : 'drain');
+</script>
+
+<ActionButton label={t().workflows[type]} permission="datacenters.drain">
+  {#snippet dialog(onclose)}<DrainDialog {type} dc={name} {onclose} />{/snippet}
+</ActionButton>
+<DrillButton kind="datacenters" object={name} />

@@ -1,0 +1,23 @@
+<!-- Overview tab of a data center: host metrics, databases, instances, operations, join tokens and logs. -->
+<script lang="ts">
+  let { name }: { name: string } = $props();
+
+  const agent = $derived(live.status?.agents[name]);
+  const drained = $derived(live.status?.drained?.[name]);
+  const databases = $derived(live.status ? listDatabases(live.status).filter(({ dc }) => dc === name) : []);
+</script>
+
+<Properties
+  items={[
+    [t().fields.last_report, agent?.age_ms == null ? '–' : t().ago(agent.age_ms)],
+    [t().fields.drained_by, drained && `${drained.requested_by}, ${formatTime(drained.at)}`],
+    ['PostgreSQL', agent?.versions?.['postgresql']],
+    ['Dujiang', agent?.versions?.['dujiang']],
+  ]}
+/>
+<MetricPanels panels={panelsOf.datacenter(name)} />
+<Section title={t().nav.databases}><DatabaseTable items={databases} /></Section>
+<InstanceTable items={live.instances.filter(({ dc }) => dc === name)} />
+<RelatedOperations plural="datacenters" names={[name]} />
+{#if session.can('tokens.read')}<JoinTokens dc={name} />{/if}
+<RecentLogs dc={name} />

@@ -1,0 +1,120 @@
+/** Optional extensions of the generic resource pages, by plural. They add observed state that resource documents lack. */
+import type { Component } from 'svelte';
+import ApplicationActions from './ApplicationActions.svelte';
+import ApplicationOverview from './ApplicationOverview.svelte';
+import DataCenterActions from './DataCenterActions.svelte';
+import DataCenterOverview from './DataCenterOverview.svelte';
+import UnitActions from './UnitActions.svelte';
+import UnitOverview from './UnitOverview.svelte';
+
+/** A resource with its observed state. */
+export interface ResourceRow {
+  /** Absent if the user can read the platform status but not resources. */
+  resource: Resource | undefined;
+  health?: { tone: Tone; text: string };
+  /** Cells by field name. They take precedence over the discovered columns. */
+  cells?: () => Record<string, string | number>;
+}
+
+interface KindExtension {
+  names: (status: Status) => string[];
+  row: (status: Status, name: string) => ResourceRow;
+  /** Replaces the list of discovered columns. */
+  columns: string[];
+  template?: () => ResourceDraft;
+  Overview: Component<{ name: string }>;
+  Actions: Component<{ name: string }>;
+}
+
+const units: KindExtension = {
+  names: (status) => Object.keys(status.units),
+  row(status, name) {
+    const view = status.units[name]!;
+    const state = unitState(view);
+    const cells = () => {
+      const standbys = standbysOf(view);
+      return {
+        rate: formatRate(live.traffic.ofUnit(name)?.total),
+        standbys: t().databases.streaming(standbys.filter((dc) => replicationMode(view, dc) !== 'none').length, standbys.length),
+        durability: t().values[observedDurability(view)],
+        rpo: t().rpo(failoverRisk(view)),
+      };
+    };
+    const degraded = state.name === 'serving' && isDegraded(view);
+    return { resource: view.unit, health: { tone: degraded ? 'warning' : unitTone(state), text: t().values[state.name] }, cells };
+  },
+  columns: ['application', 'home', 'epoch', 'rate', 'standbys', 'durability', 'rpo'],
+  template() {
+    const [application = ''] = Object.keys(live.applications);
+    const replicas = live.applications[application]?.spec.data_centers ?? [];
+    const { failover, buffers_mb } = live.units[0]?.spec ?? {};
+    const unused = { slots: freeSlots(live.units, application), port: freePort(live.units) };
+    const spec = { application, home: replicas[0], replicas, ...unused, durability: 'synchronous', failover, buffers_mb };
+    return { metadata: { name: nextUnitName(live.units) }, spec };
+  },
+  Overview: UnitOverview,
+  Actions: UnitActions,
+};
+
+const applications: KindExtension = {
+  names: (status) => applicationNames(status, live.applications),
+  row(_, name) {
+    const instances = live.instances.filter(({ application }) => application === name);
+    const ready = instances.filter(({ state }) => state === 'ready').length;
+    return {
+      resource: live.applications[name],
+      health: { tone: ready === 0 ? 'critical' : ready < instances.length ? 'warning' : 'ok', text: t().instances.ready(ready, instances.length) },
+      cells: () => ({ units: live.units.filter(({ spec }) => spec.application === name).length }),
+    };
+  },
+  columns: ['data_centers', 'units', 'port'],
+  Overview: ApplicationOverview,
+  Actions: ApplicationActions,
+};
+
+const datacenters: KindExtension = {
+  names: (status) => Object.keys(status.agents),
+  row(status, name) {
+    const state = dataCenterState(status, name);
+    const host = status.agents[name]?.host;
+    const cells = () => ({
+      primaries: live.units.filter((unit) => unit.status.home === name).length,
+      rate: formatRate(live.traffic.ofDataCenter(name)?.total),
+      load: host ? t().datacenters.load(host.load_percent, host.cpus) : '–',
+      disk_free: host ? `${formatBytes(host.disk_free_bytes)} / ${formatBytes(host.disk_bytes)}` : '–',
+    });
+    return { resource: live.datacenters[name], health: { tone: DATA_CENTER_TONES[state], text: t().datacenters.states[state] }, cells };
+  },
+  columns: ['region', 'network', 'primaries', 'rate', 'load', 'disk_free'],
+  // Copies the gateway and telemetry settings of an existing data center.
+  template: () => ({ spec: { ...Object.values(live.datacenters)[0]?.spec, region: '', network: '' } }),
+  Overview: DataCenterOverview,
+  Actions: DataCenterActions,
+};
+
+export const KIND_EXTENSIONS: Record<string, KindExtension> = { units, applications, datacenters };
+
+/** Kinds without an extension are polled. */
+export const RESOURCE_POLL_MS = 3_000;
+
+const fieldName = (heading: string) => heading.toLowerCase().replaceAll(' ', '_');
+
+/** The field names of a kind's columns. */
+export const columnsOf = (kind: KindInfo) => KIND_EXTENSIONS[kind.plural]?.columns ?? kind.columns.map(({ name }) => fieldName(name));
+
+/** The heading and text of each of a row's columns. */
+export function cellsOf(kind: KindInfo, { resource, cells }: ResourceRow): [string, string][] {
+  const discovered = kind.columns.map(({ name, pointer }) => [fieldName(name), resolvePointer(resource, pointer)]);
+  const values = { ...Object.fromEntries(discovered), ...cells?.() };
+  return columnsOf(kind).map((field) => [translate(t().fields, field), formatValue(values[field]) || '–']);
+}
+
+/** A pending deletion, the observed health, or else the `Ready` condition. */
+export function healthOf({ resource, health }: ResourceRow): ResourceRow['health'] {
+  if (resource?.metadata.deleted_at) return { tone: 'warning', text: t().resources.terminating };
+  if (health) return health;
+  const conditions = resolvePointer(resource, '/status/conditions') as Condition[] | undefined;
+  const ready = conditions?.find(({ type }) => type === 'Ready')?.status;
+  const state = ready && ({ True: 'ready', False: 'unready', Unknown: 'unknown' } as const)[ready];
+  return state && { tone: INSTANCE_TONES[state], text: t().instances.states[state] };
+}

@@ -1,0 +1,49 @@
+/** Maps URL paths to pages and back. */
+
+/** Path patterns in order of precedence. `*` matches one segment. */
+const ROUTES = {
+  overview: '',
+  databases: '/databases',
+  database: '/databases/*/*',
+  instance: '/applications/*/*/*',
+  report: '/reports/*/*',
+  explore: '/explore',
+  alerts: '/alerts',
+  runbook: '/alerts/*',
+  operations: '/operations',
+  operation: '/operations/*',
+  audit: '/audit',
+  users: '/users',
+  resources: '/*',
+  resource: '/*/*',
+};
+
+export interface RouteMatch {
+  name: keyof typeof ROUTES | 'notFound';
+  /** The decoded wildcard segments. */
+  params: string[];
+}
+
+/** `plurals` are the discovered kinds, which get the generic resource pages. */
+export function matchRoute(path: string, plurals: string[]): RouteMatch {
+  for (const [name, pattern] of Object.entries(ROUTES)) {
+    const segments = new RegExp(`^${pattern.replaceAll('*', '([^/]+)')}/?$`).exec(path)?.slice(1);
+    if (!segments || (pattern.startsWith('/*') && !plurals.includes(segments[0] ?? ''))) continue;
+    try {
+      return { name: name as RouteMatch['name'], params: segments.map(decodeURIComponent) };
+    } catch {
+      break; // malformed percent-encoding
+    }
+  }
+  return { name: 'notFound', params: [] };
+}
+
+export const pathTo = (...segments: string[]) => `/${segments.map(encodeURIComponent).join('/')}`;
+
+/** Encodes the non-empty parameters, with a leading `?` if there are any. */
+export function queryString(parameters: Record<string, string>): string {
+  const query = new URLSearchParams(Object.entries(parameters).filter(([, value]) => value)).toString();
+  return query && `?${query}`;
+}
+
+export const explorePath = (parameters: Record<string, string>) => `/explore${queryString(parameters)}`;

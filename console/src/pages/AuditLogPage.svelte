@@ -1,0 +1,56 @@
+<!-- Searches the audit log, newest entries first. -->
+<script lang="ts">
+  const log = new Query<AuditPage>();
+  const filter = $state({ user: '', action: '', result: '' });
+  const text = $derived(t().audit);
+
+  /** Loads the first page, or appends the page after `previous`. */
+  const load = (previous?: AuditPage | null) =>
+    log.load(async () => {
+      const page = await get<AuditPage>(`/v1/audit${queryString({ ...filter, before: String(previous?.next ?? '') })}`);
+      return { ...page, items: [...(previous?.items ?? []), ...page.items] };
+    });
+  void load();
+
+  function onsubmit(event: SubmitEvent) {
+    event.preventDefault();
+    void load();
+  }
+</script>
+
+<div class="page-header">
+  <h1>{t().nav.audit}</h1>
+  <form class="inline-form" {onsubmit}>
+    <label>{text.user} <input bind:value={filter.user} /></label>
+    <label>{text.action} <input placeholder="operations.create" bind:value={filter.action} /></label>
+    <label>{text.result} <input placeholder="done" bind:value={filter.result} /></label>
+    <button disabled={log.busy}>{t().search}</button>
+  </form>
+</div>
+<ErrorMessage problem={log.problem} />
+{#if log.value}
+  <Table label={t().nav.audit} columns={['#', t().fields.at, text.user, text.action, t().fields.object, text.result, t().fields.from]} items={log.value.items}>
+    {#snippet row({ seq, at, user, action, object, approval, before, after, result, via, from })}
+      <td class="muted">{seq}</td>
+      <td class="nowrap">{formatTime(at)}</td>
+      <th>{user}</th>
+      <td><code>{action}</code></td>
+      <td>
+        {object}
+        {#if approval}<span class="muted">{t().approval.requestedBy(approval)}</span>{/if}
+        {#if before !== null || after !== null}
+          <details>
+            <summary>{text.change}</summary>
+            {text.before}<pre>{JSON.stringify(before, null, 2)}</pre>
+            {text.after}<pre>{JSON.stringify(after, null, 2)}</pre>
+          </details>
+        {/if}
+      </td>
+      <td>{#if text.results[result]}{text.results[result]}{:else}<StatusLabel tone="critical">{t().problems[result] ?? result}</StatusLabel>{/if}</td>
+      <td class="muted">{text.via[via]}, {from}</td>
+    {/snippet}
+  </Table>
+  {#if log.value.next != null}<button class="more" type="button" disabled={log.busy} onclick={() => load(log.value)}>{t().more}</button>{/if}
+{:else if log.busy}
+  <Loading />
+{/if}

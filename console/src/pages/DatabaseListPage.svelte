@@ -1,0 +1,16 @@
+<!-- Lists the database replicas of all units. -->
+<script lang="ts">
+  let filter = $state('');
+  const all = $derived(live.status ? listDatabases(live.status) : []);
+  const matches = ({ view, dc }: Database) =>
+    `${view.unit.metadata.name} ${dc} ${t().replicas[replicaState(view.replicas[dc])]}`.toLowerCase().includes(filter.trim().toLowerCase());
+</script>
+
+<h1>{t().nav.databases}</h1>
+{#if live.status}
+  <p class="subtitle">{t().resources.healthy(all.filter((database) => databaseTone(database) === 'ok').length, all.length)}</p>
+  <input class="filter" type="search" aria-label={t().filter} placeholder={t().filter} bind:value={filter} />
+  <DatabaseTable items={filter ? all.filter(matches) : all} />
+{:else}
+  <Loading />
+{/if}

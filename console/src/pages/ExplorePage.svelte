@@ -1,0 +1,125 @@
+<!-- Metrics and logs over a shared time range. The URL holds the complete view state. -->
+<script lang="ts">
+
+  let now = $state(live.now);
+  const range = $derived(parseRange(route.query, now));
+  let from = $derived(formatDateInput(range.from));
+  let to = $derived(formatDateInput(range.to));
+  /** The query string for which a link was copied. */
+  let shared = $state<string | null>(null);
+  let hoveredTime = $state<number | null>(null);
+
+  $effect(() => {
+    const timer = setInterval(() => document.hidden || (now = live.now), SCRAPE_INTERVAL_MS);
+    return () => clearInterval(timer);
+  });
+
+  function applyRange(event: SubmitEvent) {
+    event.preventDefault();
+    navigate(withQuery(absoluteRange(Date.parse(from), Date.parse(to))));
+  }
+
+  /** Copies a link with an absolute time range. */
+  async function share() {
+    await navigator.clipboard.writeText(new URL(withQuery(absoluteRange(range.from, range.to)), location.origin).href);
+    shared = route.query.toString();
+  }
+</script>
+
+<h1>{t().nav.explore}</h1>
+<div class="time">
+  <nav aria-label={t().explore.time}>
+    {#each RANGE_PRESETS as last (last)}
+      <a href={withQuery({ last, from: '', to: '' })} aria-current={range.last === last ? 'true' : undefined}>{t().explore.last[last]}</a>
+    {/each}
+  </nav>
+  <form onsubmit={applyRange}>
+    <label>{t().explore.from} <input type="datetime-formatDateInput" name="from" required max={to} bind:value={from} /></label>
+    <label>{t().explore.to} <input type="datetime-formatDateInput" name="to" required min={from} bind:value={to} /></label>
+    <button>{t().apply}</button>
+  </form>
+  <!-- The clipboard is available only in secure contexts. -->
+  {#if navigator.clipboard}<button type="button" onclick={share}>{t().explore.share}</button>{/if}
+  <span class="muted small" role="status">
+    {#if shared === route.query.toString()}
+      {t().copied}
+    {:else if range.last === null}
+      {formatTime(new Date(range.from).toISOString())} – {formatTime(new Date(range.to).toISOString())}
+    {/if}
+  </span>
+</div>
+<div class="panes">
+  <MetricExplorer {range} {hoveredTime} />
+  <LogExplorer {range} bind:hoveredTime />
+</div>
+
+<style>
+  .time,
+  .time form {
+    display: flex;
+    flex-wrap: wrap;
+    gap: var(--s2) var(--s3);
+    align-items: center;
+  }
+
+  .time {
+    gap: var(--s3) var(--s5);
+    margin: var(--s4) 0 var(--s5);
+  }
+
+  nav {
+    display: flex;
+  }
+
+  nav a {
+    padding: 5px var(--s3);
+    border: 1px solid var(--border-strong);
+    background: var(--surface);
+    color: var(--foreground);
+    text-decoration: none;
+    white-space: nowrap;
+  }
+
+  nav a + a {
+    border-left: 0;
+  }
+
+  nav a:first-child {
+    border-radius: var(--radius) 0 0 var(--radius);
+  }
+
+  nav a:last-child {
+    border-radius: 0 var(--radius) var(--radius) 0;
+  }
+
+  nav a[aria-current] {
+    background: var(--accent-soft);
+    font-weight: 600;
+  }
+
+  .time label {
+    display: flex;
+    gap: var(--s2);
+    align-items: center;
+    color: var(--muted);
+  }
+
+  .time input {
+    width: auto;
+    padding: 4px var(--s1);
+    color: var(--foreground);
+  }
+
+  .panes {
+    display: grid;
+    grid-template-columns: 1fr 1fr;
+    gap: var(--s5);
+    align-items: start;
+  }
+
+  @media (width < 1200px) {
+    .panes {
+      grid-template-columns: minmax(0, 1fr);
+    }
+  }
+</style>

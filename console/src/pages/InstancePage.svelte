@@ -1,0 +1,29 @@
+<!-- One application instance: readiness, metrics, lifecycle events and logs. -->
+<script lang="ts">
+  let { application, dc, name }: { application: string; dc: string; name: string } = $props();
+
+  const instance = $derived(live.instances.find((other) => other.dc === dc && other.name === name));
+</script>
+
+{#if instance}
+  {@const { state, report } = instance}
+  <h1>{t().resources.located(name, dc)}</h1>
+  <StatusLabel tone={INSTANCE_TONES[state]}>{t().instances.states[state]}</StatusLabel>
+  <Properties
+    items={[
+      [t().fields.application, application, pathTo('applications', application)],
+      [t().fields.dc, dc, pathTo('datacenters', dc)],
+      [t().fields.address, report?.address],
+      ['PID', report?.pid],
+      [t().fields.starts, report?.starts],
+      [t().fields.message, report?.ready ? null : report?.note],
+    ]}
+  />
+  {#if report}<MetricPanels panels={panelsOf.instance(application, dc, name, report.address)} />{/if}
+  <RecentLogs title={t().operations.events} query={`process=agent "${name}"`} {dc} />
+  <RecentLogs query="instance={name}" {dc} />
+{:else if live.status}
+  <h1>{t().notFound}</h1>
+{:else}
+  <Loading />
+{/if}

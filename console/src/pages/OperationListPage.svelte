@@ -1,0 +1,46 @@
+<!-- The approval queue and the history of operations and evidence reports. -->
+<script lang="ts">
+  const reports = new Query<EvidenceList>();
+  let reviewing = $state.raw<Operation | null>(null);
+
+  const awaiting = $derived(live.operations.filter(({ status }) => status.state === 'awaiting'));
+  const finishedCount = $derived(live.operations.filter(isFinished).length);
+
+  // A finished operation may have produced a report.
+  $effect(() => {
+    void finishedCount;
+    void reports.load(() => get('/v1/evidence'));
+  });
+</script>
+
+<div class="page-header">
+  <h1>{t().nav.operations}</h1>
+  <div class="toolbar"><StartOperationButton /></div>
+</div>
+{#if awaiting.length > 0}
+  <section>
+    <h2>{t().states.awaiting}</h2>
+    <ul class="item-list">
+      {#each awaiting as operation (operation.metadata.name)}
+        <li>
+          <div>
+            <strong>{operationTitle(operation)}</strong>
+            <p class="muted">{t().approval.requestedBy(operation.spec.requested_by)}</p>
+          </div>
+          <OperationControls {operation} onreview={() => (reviewing = operation)} />
+        </li>
+      {/each}
+    </ul>
+  </section>
+{/if}
+<ErrorMessage problem={reports.problem} />
+{#if live.status}
+  <OperationTable operations={live.operations.filter((operation) => !awaiting.includes(operation))} reports={reports.value?.items ?? []} />
+{:else}
+  <Loading />
+{/if}
+{#if reviewing}<ApprovalDialog operation={reviewing} onclose={() => (reviewing = null)} />{/if}
+
+<style>
+  section { display: grid; gap: var(--s2); margin-bottom: var(--s5); padding: var(--s3) var(--s4); border-left: 3px solid var(--warning); background: var(--warning-soft); }
+</style>

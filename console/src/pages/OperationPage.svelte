@@ -1,0 +1,58 @@
+<!-- One operation of any workflow: its controls, events and, once it has finished, its evidence report. -->
+<script lang="ts">
+  import { stringify } from 'yaml';
+
+  let { id }: { id: string } = $props();
+
+  /** Evidence is written a few seconds after an operation finishes. */
+  const EVIDENCE_POLL_MS = 2_000;
+
+  const operation = $derived(live.operations.find(({ metadata }) => metadata.name === id));
+  const finished = $derived(live.status !== null && (!operation || isFinished(operation)));
+  const evidence = new Query<Envelope | null>();
+  let reviewing = $state(false);
+
+  const fetchEvidence = async () => evidence.value ?? getOptional<Envelope>(apiPath('evidence', id));
+  $effect(() => (finished ? evidence.poll(EVIDENCE_POLL_MS, fetchEvidence) : undefined));
+</script>
+
+{#if operation}
+  {@const { spec, status } = operation}
+  {@const state = displayState(operation)}
+  {@const { kind = '', name = '' } = spec.target ?? {}}
+  <div class="page-header">
+    <div>
+      <h1>{operationTitle(operation)}</h1>
+      <StatusLabel tone={stateTone(state)}>{t().states[state]}</StatusLabel>
+    </div>
+    <OperationControls {operation} onreview={() => (reviewing = true)} />
+  </div>
+  <Properties
+    items={[
+      [t().fields.object, name, discovery.can('resources.read', kind) ? pathTo(kind, name) : ''],
+      [t().fields.requested_by, spec.requested_by],
+      [t().approval.approvedBy, status.approval?.by],
+      [t().fields.started_at, formatTime(startTime(operation))],
+      [t().fields.duration, t().duration(elapsedMs(operation, live.now))],
+    ]}
+  />
+  <details><summary>YAML</summary><pre>{stringify(operation)}</pre></details>
+  <Section title={t().operations.events}><EventTimeline {operation} /></Section>
+  {#if spec.type === 'drill' && live.status}
+    {#if !finished}
+      <Section title={t().topology.title}><Topology status={live.status} units={kind === 'units' ? [name] : Object.keys(live.status.units)} /></Section>
+    {/if}
+    <Section title={t().operations.concurrent}><OperationTable operations={concurrentOperations(live.operations, operation)} /></Section>
+  {/if}
+  {#if reviewing}<ApprovalDialog {operation} onclose={() => (reviewing = false)} />{/if}
+{:else if !evidence.value}
+  <h1>{id}</h1>
+{/if}
+
+{#if evidence.value}
+  <EvidenceReport envelope={evidence.value} standalone={!operation} />
+{:else if evidence.problem}
+  <ErrorMessage problem={evidence.problem} />
+{:else if finished}
+  <p class="empty">{t().evidence.none}</p>
+{/if}

@@ -1,0 +1,58 @@
+<!-- The start page: platform health, traffic, latency, topology, alerts and recent operations. -->
+<script lang="ts">
+  const MAX_ROWS = 5;
+  const MAX_LANES = 24;
+
+  const status = $derived(live.status);
+  /** Unhealthy units take precedence if there are too many to draw. */
+  const units = $derived.by(() => {
+    const views = Object.values(status?.units ?? {});
+    const isHealthy = (view: UnitView) => Number(unitState(view).name === 'serving' && !isDegraded(view));
+    if (views.length > MAX_LANES) views.sort((a, b) => isHealthy(a) - isHealthy(b));
+    return views.slice(0, MAX_LANES).map(({ unit }) => unit.metadata.name);
+  });
+  const stale = $derived(live.connection === 'disconnected');
+  const ready = $derived(live.instances.filter(({ state }) => state === 'ready').length);
+</script>
+
+{#if status}
+  {@const summary = summarize(status)}
+  <h1><StatusLabel tone={stale ? 'warning' : summary.tone}>{stale ? `${formatClock(status.at)}: ` : ''}{t().overview.headline(summary)}</StatusLabel></h1>
+  <p class="subtitle">{t().overview.inventory(Object.keys(status.agents).length, ready, live.instances.length)}</p>
+  <NoticeList notices={collectNotices(status, live.operations)} />
+  <KeyMetrics />
+  <Topology {status} {units} />
+  {#if units.length < summary.units}<p class="more"><a href="/units">{t().overview.more(summary.units - units.length)}</a></p>{/if}
+  <TopologyLegend />
+  <div class="columns">
+    {#if session.can('resources.read')}
+      <Section title={t().overview.recent}>
+        {#snippet aside()}<a href="/operations">{t().viewAll}</a>{/snippet}
+        <OperationTable operations={live.operations.slice(0, MAX_ROWS)} />
+      </Section>
+    {/if}
+    {#if session.can('metrics.read')}
+      <Section title={t().nav.alerts}>
+        {#snippet aside()}<a href="/alerts">{t().viewAll}</a>{/snippet}
+        {#if alerts.rules.problem}
+          <TelemetryError problem={alerts.rules.problem} signal="alerts" />
+        {:else if alerts.rules.value}
+          <p class="subtitle">{t().alerts.count(alerts.firing.length, alertingRules(alerts.rules.value).length)}</p>
+          <ul class="item-list">
+            {#each alerts.firing.slice(0, MAX_ROWS) as { rule, alert, tone }, index (index)}
+              <li lang="en"><StatusLabel {tone}>{alert.annotations['summary'] ?? rule.name}</StatusLabel></li>
+            {/each}
+          </ul>
+        {/if}
+      </Section>
+    {/if}
+  </div>
+{:else}
+  <Loading />
+{/if}
+
+<style>
+  @media (width >= 1200px) {
+    .columns { display: grid; grid-template-columns: minmax(0, 7fr) minmax(0, 3fr); gap: var(--s6); }
+  }
+</style>

@@ -1,0 +1,59 @@
+<!-- Lists the resources of any kind, with the columns from API discovery. -->
+<script lang="ts">
+  let { kind }: { kind: KindInfo } = $props();
+
+  const plural = $derived(kind.plural);
+  const extension = $derived(KIND_EXTENSIONS[plural]);
+  const title = $derived(translate(t().nav, plural));
+  const createLabel = $derived(t().resources.create(translate(t().resources.kinds, kind.kind)));
+  const query = new Query<Resource[]>();
+  let filter = $state('');
+
+  $effect(() => (extension ? undefined : query.poll(RESOURCE_POLL_MS, () => listResources(plural))));
+
+  const rows = $derived.by(() => {
+    const { status } = live;
+    if (extension) return status && extension.names(status).map((name) => ({ name, ...extension.row(status, name) }));
+    return query.value?.map((resource) => ({ name: resource.metadata.name, resource }));
+  });
+
+  function matches(row: ResourceRow & { name: string }): boolean {
+    const values = [row.name, row.resource?.metadata.labels, healthOf(row)?.text, cellsOf(kind, row).map(([, text]) => text)];
+    return formatValue(values).toLowerCase().includes(filter.trim().toLowerCase());
+  }
+</script>
+
+<div class="page-header">
+  <div>
+    <h1>{title}</h1>
+    {#if !extension}
+      <p class="muted" lang="en">{kind.description}</p>
+    {:else if rows}
+      <p class="muted">{t().resources.healthy(rows.filter((row) => healthOf(row)?.tone === 'ok').length, rows.length)}</p>
+    {/if}
+  </div>
+  {#if kind.writable && rows}
+    <div class="toolbar">
+      <ActionButton primary label={createLabel} permission={discovery.can('resources.write', plural)}>
+        {#snippet dialog(onclose)}
+          <EditDialog title={createLabel} {kind} template={extension?.template} {onclose} onsaved={({ metadata }) => navigate(pathTo(plural, metadata.name))} />
+        {/snippet}
+      </ActionButton>
+    </div>
+  {/if}
+</div>
+<ErrorMessage problem={query.problem} />
+{#if rows}
+  {@const columns = ['name', 'status', ...columnsOf(kind)].map((field) => translate(t().fields, field))}
+  <input class="filter" type="search" aria-label={t().filter} placeholder={t().filter} bind:value={filter} />
+  <Table label={title} {columns} items={filter ? rows.filter(matches) : rows} key={({ name }) => name}>
+    {#snippet row(item)}
+      {@const health = healthOf(item)}
+      <th class="nowrap"><a href={pathTo(plural, item.name)}>{item.name}</a></th>
+      <td class="nowrap">{#if health}<StatusLabel tone={health.tone}>{health.text}</StatusLabel>{:else}–{/if}</td>
+      {#each cellsOf(kind, item) as [heading, text] (heading)}<td class="nowrap">{text}</td>{/each}
+    {/snippet}
+  </Table>
+{:else if !query.problem}
+  <Loading />
+{/if}

@@ -1,0 +1,71 @@
+<!-- Shows a resource of any kind as details or YAML, with edit, delete and the workflows that target it. -->
+<script lang="ts">
+  import { stringify } from 'yaml';
+
+  let { kind, name }: { kind: KindInfo; name: string } = $props();
+
+  const plural = $derived(kind.plural);
+  const extension = $derived(KIND_EXTENSIONS[plural]);
+  const query = new Query<Resource>();
+  const schema = new Query<JsonSchema>();
+
+  $effect(() => (extension ? undefined : query.poll(RESOURCE_POLL_MS, () => get(apiPath(plural, name)))));
+  $effect(() => void schema.load(() => get(apiPath('schemas', plural))));
+
+  const row = $derived.by(() => {
+    if (extension) return live.status && extension.names(live.status).includes(name) ? extension.row(live.status, name) : null;
+    return query.value && query.problem?.status !== 404 ? { resource: query.value } : null;
+  });
+  const resource = $derived(row?.resource);
+  const health = $derived(row && healthOf(row));
+  const tabs = $derived((['overview', 'details', 'yaml'] as const).filter((tab) => (tab === 'overview' ? extension : resource)));
+  const activeTab = $derived(tabs.find((tab) => tab === route.query.get('tab')) ?? tabs[0]);
+</script>
+
+<div class="page-header">
+  <div>
+    <h1>{name}</h1>
+    {#if health}<StatusLabel tone={health.tone}>{health.text}</StatusLabel>{/if}
+  </div>
+  <div class="toolbar">
+    {#if row}
+      {#if extension}<extension.Actions {name} />{/if}
+      <StartOperationButton target={{ kind: kind.kind, name }} />
+    {/if}
+    {#if resource}
+      {#if kind.writable}
+        <ActionButton label={t().resources.edit} permission={discovery.can('resources.write', plural)}>
+          {#snippet dialog(onclose)}
+            <EditDialog title="{t().resources.edit} {name}" {kind} {resource} {onclose} onsaved={(saved) => query.load(async () => saved)} />
+          {/snippet}
+        </ActionButton>
+      {/if}
+      <ActionButton label={t().resources.delete} permission={discovery.can('resources.delete', plural)}>
+        {#snippet dialog(onclose)}<DeleteDialog {plural} {resource} {onclose} />{/snippet}
+      </ActionButton>
+    {/if}
+  </div>
+</div>
+<ErrorMessage problem={query.problem} />
+{#if row}
+  <div class="tabs">
+    {#each tabs as tab (tab)}<a href={withQuery({ tab })} aria-current={tab === activeTab}>{t().resources.tabs[tab]}</a>{/each}
+  </div>
+  {#if activeTab === 'overview' && extension}
+    <Properties items={cellsOf(kind, row)} />
+    <extension.Overview {name} />
+  {:else if activeTab === 'yaml'}
+    <pre>{stringify(resource)}</pre>
+  {:else}
+    {#each ['spec', 'status', 'metadata'] as const as part (part)}
+      <Section title={t().fields[part]}>
+        <SchemaValue value={resource?.[part]} schema={schema.value?.properties?.[part]} root={schema.value ?? {}} />
+      </Section>
+    {/each}
+    <RelatedOperations {plural} names={[name]} />
+  {/if}
+{:else if extension && live.status}
+  <p class="empty">{t().notFound}</p>
+{:else if !query.problem}
+  <Loading />
+{/if}

@@ -1,0 +1,24 @@
+<!-- Renders the page for the current path. This lazily loaded chunk contains all pages except sign-in and the overview. -->
+<script lang="ts">
+  const { name: page, params } = $derived(matchRoute(route.path, discovery.kinds.map(({ plural }) => plural)));
+  const [first = '', second = '', third = ''] = $derived(params);
+  const kind = $derived(discovery.kinds.find(({ plural }) => plural === first));
+</script>
+
+{#if page === 'resources' && kind}<ResourceListPage {kind} />
+{:else if page === 'resource' && kind}<ResourcePage {kind} name={second} />
+{:else if page === 'databases'}<DatabaseListPage />
+{:else if page === 'database'}<DatabasePage unit={first} dc={second} />
+{:else if page === 'instance'}<InstancePage application={first} dc={second} name={third} />
+{:else if page === 'operations'}<OperationListPage />
+{:else if page === 'operation'}<OperationPage id={first} />
+{:else if page === 'report'}<ReportPage application={first} name={second} />
+{:else if page === 'alerts'}<AlertsPage />
+{:else if page === 'runbook'}<RunbookPage name={first} />
+{:else if page === 'explore'}<ExplorePage />
+{:else if page === 'audit'}<AuditLogPage />
+{:else if page === 'users'}<UsersPage />
+{:else if discovery.resources.value}<h1>{t().notFound}</h1>
+{:else if discovery.resources.problem}<ErrorMessage problem={discovery.resources.problem} />
+{:else}<Loading />
+{/if}

@@ -1,0 +1,48 @@
+<!-- Displays an alert's runbook. -->
+<script lang="ts">
+
+  let { name }: { name: string } = $props();
+
+  const text = $derived(runbooks.get(name));
+</script>
+
+{#if text}
+  <!-- The HTML is generated at build time and contains no user input. -->
+  <article lang="en">{@html text}</article>
+{:else}
+  <h1>{name}</h1>
+  <p class="empty">{t().notFound} <a href="/alerts">{t().nav.alerts}</a></p>
+{/if}
+
+<style>
+  article {
+    max-width: 720px;
+    font-size: var(--large);
+  }
+
+  article :global(p),
+  article :global(li) {
+    margin-top: var(--s3);
+  }
+
+  article :global(ol) {
+    padding-left: 1.6em;
+    list-style: decimal;
+  }
+
+  article :global(ul) {
+    padding-left: 1.2em;
+    list-style: disc;
+  }
+
+  article :global(h2) {
+    margin-top: var(--s5);
+  }
+
+  article :global(pre) {
+    margin-top: var(--s3);
+    padding: var(--s3);
+    overflow-x: auto;
+    background: var(--sunken);
+  }
+</style>

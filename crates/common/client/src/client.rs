@@ -1,0 +1,106 @@
+//! The client's endpoints and credentials.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use dujiang_api::error::chain;
+use dujiang_pki::{AllowedPeers, Identity, Role, http_client};
+use reqwest::header::{AUTHORIZATION, HeaderMap, HeaderValue};
+use reqwest::{ClientBuilder, Url};
+use tokio::sync::Notify;
+
+use crate::error::Error;
+
+/// Allows one SYN retransmission.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A client of one control plane with one or more servers. Clones share connections and the current endpoint.
+#[derive(Debug, Clone)]
+pub struct Client {
+    pub(crate) http: reqwest::Client,
+    endpoints: Arc<[String]>,
+    /// One failure signal per endpoint.
+    pub(crate) failures: Arc<[Arc<Notify>]>,
+    /// Index of the endpoint to try first.
+    pub(crate) current: Arc<AtomicUsize>,
+}
+
+impl Client {
+    /// Authenticates with mutual TLS and accepts only control servers. An endpoint is `[https://]HOST:PORT`.
+    pub fn new(endpoints: &[String], identity: &Identity) -> Result<Self, Error> {
+        let endpoints: Vec<_> = endpoints.iter().map(|url| https_url(url)).collect::<Result<_, _>>()?;
+        let http = http_client(identity, AllowedPeers::roles(&[Role::Control]))
+            .map_err(|error| Error::Config(format!("cannot configure TLS: {}", chain(&error))))?;
+        Self::build(&endpoints, http)
+    }
+
+    /// Authenticates with a bearer token. `http` determines which server certificates are trusted.
+    pub fn with_token(endpoint: &str, token: &str, http: ClientBuilder) -> Result<Self, Error> {
+        let mut value = HeaderValue::from_str(&format!("Bearer {token}"))
+            .map_err(|_| Error::Config("the token contains invalid characters".to_owned()))?;
+        value.set_sensitive(true);
+        Self::build(
+            &[endpoint.to_owned()],
+            http.default_headers(HeaderMap::from_iter([(AUTHORIZATION, value)])),
+        )
+    }
+
+    /// Uses a preconfigured HTTP client with these base URLs.
+    pub fn with_http(endpoints: &[String], http: reqwest::Client) -> Self {
+        Self {
+            http,
+            endpoints: endpoints.iter().map(|url| url.trim_end_matches('/').to_owned()).collect(),
+            failures: endpoints.iter().map(|_| Arc::default()).collect(),
+            current: Arc::default(),
+        }
+    }
+
+    fn build(endpoints: &[String], http: ClientBuilder) -> Result<Self, Error> {
+        let http = http.connect_timeout(CONNECT_TIMEOUT).build();
+        let http =
+            http.map_err(|error| Error::Config(format!("cannot build an HTTP client: {}", chain(&error))))?;
+        Ok(Self::with_http(endpoints, http))
+    }
+
+    /// The base URLs of all servers.
+    pub fn endpoints(&self) -> &[String] {
+        &self.endpoints
+    }
+
+    /// The base URL that the next request tries first; empty if there are no endpoints.
+    pub fn endpoint(&self) -> &str {
+        self.endpoints.get(self.current.load(Ordering::Relaxed)).map_or("", String::as_str)
+    }
+
+    /// One client per endpoint. These neither fail over nor retry.
+    pub fn per_endpoint(&self) -> Vec<Self> {
+        let single = |index| Self {
+            http: self.http.clone(),
+            endpoints: self.endpoints[index..=index].into(),
+            failures: self.failures[index..=index].into(),
+            current: Arc::default(),
+        };
+        (0..self.endpoints.len()).map(single).collect()
+    }
+
+    /// Makes [`Self::watch_forever`] leave this client's endpoints. Failed requests reveal a hung server sooner than
+    /// the watch's idle timeout does.
+    pub fn report_failure(&self) {
+        for failure in self.failures.iter() {
+            failure.notify_waiters();
+        }
+    }
+
+    pub(crate) fn unreachable(&self, source: reqwest::Error) -> Error {
+        Error::Unreachable { endpoints: self.endpoints.join(", "), source }
+    }
+}
+
+fn https_url(endpoint: &str) -> Result<String, Error> {
+    let url = if endpoint.contains("://") { endpoint.to_owned() } else { format!("https://{endpoint}") };
+    if Url::parse(&url).is_ok_and(|url| url.scheme() == "https") {
+        return Ok(url);
+    }
+    Err(Error::Config(format!("invalid control plane URL {endpoint:?}; use https://HOST:PORT")))
+}

@@ -1,0 +1,68 @@
+//! Errors of control API requests.
+
+use dujiang_api::Problem;
+use reqwest::{Response, StatusCode};
+use serde::Deserialize as _;
+use serde_json::Value;
+
+/// A failed request or watch.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// An endpoint, credential or request body is invalid. Nothing was sent.
+    #[error("{0}")]
+    Config(String),
+    /// No complete response arrived. A write may still have been executed.
+    #[error("the control plane at {endpoints} is unreachable")]
+    Unreachable {
+        /// The endpoint URLs, separated by commas.
+        endpoints: String,
+        /// The last transport error.
+        source: reqwest::Error,
+    },
+    /// The server responded with RFC 9457 problem details.
+    #[error("{0}")]
+    Problem(Problem),
+    /// The server, or a backend that it proxies, responded with another kind of error.
+    #[error("{message}")]
+    Status {
+        /// The HTTP status.
+        status: StatusCode,
+        /// The backend's message, or a description of the status.
+        message: String,
+    },
+    /// A response or event has an unexpected shape.
+    #[error("cannot decode the control plane's response")]
+    Decode(#[from] serde_json::Error),
+    /// An event stream closed, timed out or was malformed.
+    #[error("the event stream ended: {0}")]
+    Stream(String),
+}
+
+impl Error {
+    /// The HTTP status, if a server responded with an error.
+    pub fn status(&self) -> Option<u16> {
+        match self {
+            Self::Problem(problem) => Some(problem.status),
+            Self::Status { status, .. } => Some(status.as_u16()),
+            _ => None,
+        }
+    }
+
+    /// Whether the request timed out.
+    pub fn is_timeout(&self) -> bool {
+        matches!(self, Self::Unreachable { source, .. } if source.is_timeout())
+    }
+
+    pub(crate) async fn from_response(response: Response) -> Self {
+        let status = response.status();
+        let body: Value = response.json().await.unwrap_or_default();
+        match (Problem::deserialize(&body), body["error"].as_str()) {
+            (Ok(problem), _) => Self::Problem(problem),
+            // The error format of the Prometheus HTTP API.
+            (Err(_), Some(message)) => Self::Status { status, message: message.to_owned() },
+            (Err(_), None) => {
+                Self::Status { status, message: format!("the control plane responded with {status}") }
+            }
+        }
+    }
+}

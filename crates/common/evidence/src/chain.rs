@@ -1,0 +1,143 @@
+//! Verifies the hash chain of evidence reports, which reveals removed, inserted and modified reports.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use crate::{Envelope, EnvelopeError, PublicKey, Report};
+
+/// A chain verification failure.
+#[derive(Debug, thiserror::Error)]
+pub enum ChainError {
+    /// A report is malformed or has no valid signature.
+    #[error("{id}: {source}")]
+    Report {
+        /// Its storage name.
+        id: String,
+        /// The cause.
+        #[source]
+        source: EnvelopeError,
+    },
+    /// A report is stored under a name other than its id.
+    #[error("report {id} is stored as {stored_as}")]
+    Renamed {
+        /// The storage name.
+        stored_as: String,
+        /// The signed id.
+        id: String,
+    },
+    /// A report was modified after its successor was signed.
+    #[error("{previous} does not match the digest recorded in {id}")]
+    Changed {
+        /// The successor.
+        id: String,
+        /// The modified report.
+        previous: String,
+    },
+    /// The chain has a fork or a gap.
+    #[error("{first} and {second} both follow {previous}")]
+    Forked {
+        /// One report.
+        first: String,
+        /// The other report.
+        second: String,
+        /// Their common predecessor, or `a missing report`.
+        previous: String,
+    },
+}
+
+/// Verifies reports, keyed by storage name, and returns them oldest first. Only the oldest may lack its
+/// predecessor.
+pub fn check(envelopes: &BTreeMap<String, Envelope>, keys: &[PublicKey]) -> Result<Vec<Report>, ChainError> {
+    let mut reports = BTreeMap::new();
+    for (name, envelope) in envelopes {
+        let report = |source| ChainError::Report { id: name.clone(), source };
+        let opened = envelope.verify(keys).map_err(report)?;
+        if opened.id != *name {
+            return Err(ChainError::Renamed { stored_as: name.clone(), id: opened.id });
+        }
+        reports.insert(name.clone(), (opened, envelope.bytes().map_err(report)?));
+    }
+    let mut next: BTreeMap<Option<String>, String> = BTreeMap::new();
+    for (id, (report, _)) in &reports {
+        let mut previous = None;
+        if let Some(link) = &report.previous
+            && let Some((_, bytes)) = reports.get(&link.id)
+        {
+            if !link.digest.matches(bytes) {
+                return Err(ChainError::Changed { id: id.clone(), previous: link.id.clone() });
+            }
+            previous = Some(link.id.clone());
+        }
+        if let Some(other) = next.insert(previous.clone(), id.clone()) {
+            let previous = previous.unwrap_or_else(|| "a missing report".to_owned());
+            return Err(ChainError::Forked { first: other, second: id.clone(), previous });
+        }
+    }
+    Ok(in_order(next, reports))
+}
+
+fn in_order(
+    mut next: BTreeMap<Option<String>, String>,
+    mut reports: BTreeMap<String, (Report, Vec<u8>)>,
+) -> Vec<Report> {
+    let mut ordered = Vec::new();
+    let mut seen = BTreeSet::new();
+    let mut at = None;
+    while let Some(id) = next.remove(&at).filter(|id| seen.insert(id.clone())) {
+        ordered.extend(reports.remove(&id).map(|(report, _)| report));
+        at = Some(id);
+    }
+    ordered
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::envelope::tests::report;
+    use crate::{Link, SignatureAlgorithm, Signer};
+
+    /// A chain of four reports whose signing key changes halfway.
+    fn sample_chain(first: &Signer, second: &Signer) -> BTreeMap<String, Envelope> {
+        let mut envelopes = BTreeMap::new();
+        let mut previous = None;
+        for (id, signer) in [("d", first), ("b", first), ("c", second), ("a", second)] {
+            let envelope = Envelope::sign(&Report { previous, ..report(id) }, signer).unwrap();
+            previous = Some(Link { id: id.to_owned(), digest: envelope.digest(signer.algorithm()).unwrap() });
+            envelopes.insert(id.to_owned(), envelope);
+        }
+        envelopes
+    }
+
+    #[test]
+    fn orders_chain_and_detects_tampering() {
+        let (first, second) =
+            (Signer::generate(SignatureAlgorithm::Ed25519), Signer::generate(SignatureAlgorithm::Sm2));
+        let keys = [first.public(), second.public()];
+        let all = sample_chain(&first, &second);
+        let ids = |all: &BTreeMap<_, _>| {
+            check(all, &keys).map(|reports| reports.into_iter().map(|r| r.id).collect::<Vec<_>>())
+        };
+        assert_eq!(ids(&all).unwrap(), ["d", "b", "c", "a"]);
+        assert!(matches!(check(&all, &keys[..1]), Err(ChainError::Report { .. })));
+
+        let mut pruned = all.clone();
+        pruned.remove("d");
+        assert_eq!(ids(&pruned).unwrap(), ["b", "c", "a"], "the oldest report may be pruned");
+
+        let mut gap = all.clone();
+        gap.remove("c");
+        assert!(matches!(ids(&gap), Err(ChainError::Forked { .. })));
+
+        let mut renamed = all.clone();
+        let taken = renamed.remove("a").unwrap();
+        renamed.insert("e".to_owned(), taken);
+        assert!(matches!(ids(&renamed), Err(ChainError::Renamed { .. })));
+
+        // Re-signing a modified report breaks its successor's link.
+        let mut changed = all.clone();
+        let mut other = changed["b"].read_unverified().unwrap();
+        other.requested_by = "somebody else".to_owned();
+        changed.insert("b".to_owned(), Envelope::sign(&other, &first).unwrap());
+        assert!(matches!(ids(&changed), Err(ChainError::Changed { .. })));
+        assert_eq!(ids(&BTreeMap::new()).unwrap(), [""; 0]);
+    }
+}

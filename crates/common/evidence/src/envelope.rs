@@ -1,0 +1,180 @@
+//! Signs and verifies reports as DSSE envelopes (Dead Simple Signing Envelope, version 1).
+
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::{Digest, FORMAT, PublicKey, Report, SignatureAlgorithm, Signer};
+
+/// The type of the payload, which is signed along with it.
+const PAYLOAD_TYPE: &str = "application/vnd.dujiang.evidence+json";
+/// Signatures checked per envelope: the platform's and any countersignatures.
+const SIGNATURES_MAX: usize = 8;
+
+/// A serialized report with its signatures.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "camelCase")]
+pub struct Envelope {
+    /// `application/vnd.dujiang.evidence+json`.
+    pub payload_type: String,
+    /// The report's JSON, exactly as signed, in base64.
+    pub payload: String,
+    /// Signatures over type and payload.
+    pub signatures: Vec<Signature>,
+}
+
+/// One signature.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Signature {
+    /// Fingerprint of the key.
+    pub keyid: String,
+    /// The signature in base64: 64 bytes, of Ed25519 or of SM2 (r and s).
+    pub sig: String,
+}
+
+/// A failure to sign, parse or verify an envelope.
+#[derive(Debug, thiserror::Error)]
+pub enum EnvelopeError {
+    /// Malformed, or of another format version.
+    #[error("not a valid {FORMAT} report: {0}")]
+    Format(String),
+    /// No signature matches a trusted key.
+    #[error(
+        "the signature matches none of the given keys: the report was modified or signed by another platform ({0})"
+    )]
+    Signature(String),
+    /// Serialization failed.
+    #[error("cannot serialize the report")]
+    Json(#[source] serde_json::Error),
+}
+
+impl Envelope {
+    /// Signs a report.
+    pub fn sign(report: &Report, signer: &Signer) -> Result<Self, EnvelopeError> {
+        let payload = serde_json::to_vec_pretty(report).map_err(EnvelopeError::Json)?;
+        let sig = STANDARD.encode(signer.sign(&pre_auth_encoding(PAYLOAD_TYPE, &payload)));
+        Ok(Self {
+            payload_type: PAYLOAD_TYPE.to_owned(),
+            payload: STANDARD.encode(payload),
+            signatures: vec![Signature { keyid: signer.public().fingerprint(), sig }],
+        })
+    }
+
+    /// Returns the report if one of `keys` signed it.
+    pub fn verify(&self, keys: &[PublicKey]) -> Result<Report, EnvelopeError> {
+        let payload = self.bytes()?;
+        let message = pre_auth_encoding(&self.payload_type, &payload);
+        let verified = self.signatures.iter().take(SIGNATURES_MAX).any(|signature| {
+            let bytes = STANDARD.decode(&signature.sig).unwrap_or_default();
+            keys.iter().any(|key| key.verifies(&message, &bytes))
+        });
+        if !verified {
+            let names: Vec<&str> = self.signatures.iter().map(|s| s.keyid.as_str()).collect();
+            return Err(EnvelopeError::Signature(names.join(", ")));
+        }
+        self.read_unverified()
+    }
+
+    /// Parses the report without verifying its signature.
+    pub fn read_unverified(&self) -> Result<Report, EnvelopeError> {
+        if self.payload_type != PAYLOAD_TYPE {
+            return Err(EnvelopeError::Format(format!("unexpected payload type {:?}", self.payload_type)));
+        }
+        let invalid = |e: serde_json::Error| EnvelopeError::Format(e.to_string());
+        let report: Report = serde_json::from_slice(&self.bytes()?).map_err(invalid)?;
+        if report.format != FORMAT {
+            return Err(EnvelopeError::Format(format!("unexpected format {:?}", report.format)));
+        }
+        Ok(report)
+    }
+
+    /// The payload's digest, which links the next report to this one.
+    pub fn digest(&self, algorithm: SignatureAlgorithm) -> Result<Digest, EnvelopeError> {
+        Ok(Digest::of(algorithm, &self.bytes()?))
+    }
+
+    /// The payload as it was signed.
+    pub fn bytes(&self) -> Result<Vec<u8>, EnvelopeError> {
+        STANDARD.decode(&self.payload).map_err(|e| EnvelopeError::Format(format!("the payload: {e}")))
+    }
+}
+
+/// DSSE's pre-authentication encoding (PAE): length-prefixed type and payload.
+fn pre_auth_encoding(payload_type: &str, payload: &[u8]) -> Vec<u8> {
+    let mut message = format!("DSSEv1 {} {payload_type} {} ", payload_type.len(), payload.len()).into_bytes();
+    message.extend_from_slice(payload);
+    message
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use super::*;
+    use crate::{Kind, Outcome};
+    use jiff::Timestamp;
+
+    pub(crate) fn report(id: &str) -> Report {
+        Report {
+            format: FORMAT.to_owned(),
+            id: id.to_owned(),
+            platform: "two-regions".to_owned(),
+            kind: Kind::Move,
+            subject: "move of unit-1".to_owned(),
+            outcome: Outcome::Succeeded,
+            conclusion: "it serves".to_owned(),
+            started_at: Timestamp::UNIX_EPOCH,
+            ended_at: Timestamp::UNIX_EPOCH,
+            created_at: Timestamp::UNIX_EPOCH,
+            requested_by: "a <b> & \"c\"".to_owned(),
+            approved_by: Vec::new(),
+            units: Vec::new(),
+            rules: Vec::new(),
+            measurements: Vec::new(),
+            load: None,
+            verification: None,
+            remarks: Vec::new(),
+            operations: Vec::new(),
+            versions: std::collections::BTreeMap::new(),
+            previous: None,
+        }
+    }
+
+    /// The example of DSSE's own specification.
+    #[test]
+    fn matches_dsse_test_vector() {
+        let encoded = pre_auth_encoding("http://example.com/HelloWorld", b"hello world");
+        assert_eq!(encoded, b"DSSEv1 29 http://example.com/HelloWorld 11 hello world");
+    }
+
+    #[test]
+    fn rejects_forged_envelopes() {
+        for algorithm in [SignatureAlgorithm::Ed25519, SignatureAlgorithm::Sm2] {
+            let (signer, other) = (Signer::generate(algorithm), Signer::generate(algorithm));
+            let envelope = Envelope::sign(&report("move-1"), &signer).unwrap();
+            let keys = [other.public(), signer.public()];
+            assert_eq!(envelope.verify(&keys).unwrap(), report("move-1"));
+            assert!(matches!(envelope.verify(&keys[..1]), Err(EnvelopeError::Signature(_))));
+            assert!(envelope.verify(&[]).is_err());
+
+            let forged = Envelope::sign(&report("move-2"), &other).unwrap();
+            let swapped = Envelope { payload: forged.payload, ..envelope.clone() };
+            assert!(matches!(swapped.verify(&keys[1..]), Err(EnvelopeError::Signature(_))));
+            let unsigned = Envelope { signatures: Vec::new(), ..envelope.clone() };
+            assert!(unsigned.verify(&keys).is_err());
+            let retyped = Envelope { payload_type: "text/plain".to_owned(), ..envelope };
+            assert!(retyped.verify(&keys).is_err());
+        }
+    }
+
+    #[test]
+    fn rejects_malformed_payload() {
+        let garbage = Envelope {
+            payload_type: PAYLOAD_TYPE.to_owned(),
+            payload: "not base64 %".to_owned(),
+            signatures: Vec::new(),
+        };
+        assert!(garbage.read_unverified().is_err() && garbage.digest(SignatureAlgorithm::Sm2).is_err());
+        let empty = Envelope { payload: STANDARD.encode("{}"), ..garbage };
+        assert!(matches!(empty.read_unverified(), Err(EnvelopeError::Format(_))));
+    }
+}

@@ -1,0 +1,74 @@
+//! Server side of mutual TLS.
+
+use std::io;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use rustls::pki_types::CertificateDer;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_rustls::TlsAcceptor;
+use tokio_rustls::server::TlsStream;
+
+use crate::allowed_peers::AllowedPeers;
+use crate::bundle::CertificateInfo;
+use crate::ca::renew_at;
+use crate::error::Error;
+use crate::identity::Identity;
+use crate::spiffe::SpiffeId;
+
+/// Keeps a stalled handshake from occupying a connection slot.
+pub(crate) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The authenticated peer of a TLS connection.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Peer {
+    /// The peer's SPIFFE ID.
+    pub name: SpiffeId,
+    /// Expiry of the peer's certificate.
+    pub not_after: SystemTime,
+    /// When the certificate is due for renewal: halfway through its lifetime.
+    pub renew_at: SystemTime,
+}
+
+impl Peer {
+    /// Parses the leaf certificate of a chain.
+    pub(crate) fn from_chain(chain: Option<&[CertificateDer<'_>]>) -> io::Result<Self> {
+        let missing = || io::Error::new(io::ErrorKind::PermissionDenied, "the peer presented no certificate");
+        let certificate = chain.and_then(|chain| chain.first()).ok_or_else(missing)?;
+        let CertificateInfo { name, not_before, not_after, .. } =
+            CertificateInfo::parse(certificate).map_err(io::Error::other)?;
+        Ok(Self { name, not_after, renew_at: renew_at(not_before, not_after) })
+    }
+
+    /// Time until the certificate expires.
+    pub fn remaining(&self) -> Duration {
+        self.not_after.duration_since(SystemTime::now()).unwrap_or_default()
+    }
+}
+
+/// Accepts mutual TLS connections from allowed peers.
+#[derive(Clone)]
+pub struct Acceptor(TlsAcceptor);
+
+impl std::fmt::Debug for Acceptor {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Acceptor")
+    }
+}
+
+impl Acceptor {
+    /// Presents `identity` and requires a client certificate that matches `allowed`.
+    pub fn new(identity: &Identity, allowed: AllowedPeers) -> Result<Self, Error> {
+        Ok(Self(TlsAcceptor::from(Arc::new(crate::tls::server(identity, allowed)?))))
+    }
+
+    /// Performs the handshake, with a timeout of five seconds.
+    pub async fn accept<S>(&self, stream: S) -> io::Result<(TlsStream<S>, Peer)>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        let stream = tokio::time::timeout(HANDSHAKE_TIMEOUT, self.0.accept(stream)).await??;
+        let peer = Peer::from_chain(stream.get_ref().1.peer_certificates())?;
+        Ok((stream, peer))
+    }
+}

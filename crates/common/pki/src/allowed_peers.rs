@@ -1,0 +1,97 @@
+//! Restricts the peers of a TLS connection by role and data center.
+
+use dujiang_api::DcId;
+
+use crate::spiffe::{Role, SpiffeId};
+
+/// The identities accepted in a handshake. They must always belong to the local platform.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AllowedPeers {
+    roles: Vec<Role>,
+    dc: Option<DcId>,
+    /// An alternative that is also accepted.
+    or: Option<Box<AllowedPeers>>,
+}
+
+impl AllowedPeers {
+    /// Every role except join tokens.
+    pub fn any() -> Self {
+        let all = Role::ALL.iter().copied().filter(|role| *role != Role::Joiner);
+        Self { roles: all.collect(), dc: None, or: None }
+    }
+
+    /// The given roles, in any data center.
+    pub fn roles(roles: &[Role]) -> Self {
+        Self { roles: roles.to_vec(), dc: None, or: None }
+    }
+
+    /// Rejects peers from other data centers. Peers without a data center are unaffected.
+    #[must_use]
+    pub fn within(mut self, dc: &DcId) -> Self {
+        self.dc = Some(dc.clone());
+        self
+    }
+
+    /// Also accepts `others`.
+    #[must_use]
+    pub fn or(self, others: Self) -> Self {
+        Self { or: Some(Box::new(others)), ..self }
+    }
+
+    /// The reason for rejecting `peer`; `None` if it is allowed.
+    pub(crate) fn rejection(&self, own: &SpiffeId, peer: &SpiffeId) -> Option<String> {
+        let reason = self.mismatch(own, peer)?;
+        self.or.as_ref().map_or(Some(reason), |or| or.rejection(own, peer))
+    }
+
+    fn mismatch(&self, own: &SpiffeId, peer: &SpiffeId) -> Option<String> {
+        if peer.platform() != own.platform() {
+            return Some(format!("{peer} belongs to another platform"));
+        }
+        if !self.roles.contains(&peer.role()) {
+            return Some(format!("the role of {peer} is not allowed"));
+        }
+        let elsewhere = |dc: &DcId| peer.dc().is_some_and(|of_peer| of_peer != dc);
+        self.dc.as_ref().filter(|dc| elsewhere(dc)).map(|dc| format!("{peer} is not in data center {dc}"))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checks_platform_role_and_data_center() {
+        let name = |text: &str| text.parse::<SpiffeId>().unwrap();
+        let own = name("spiffe://p/dc/a/gateway");
+        let local = AllowedPeers::roles(&[Role::Gateway, Role::Operator]).within(&DcId::new("a").unwrap());
+        let rejects = |peer| local.rejection(&own, &name(peer));
+        assert_eq!(rejects("spiffe://p/dc/a/gateway"), None);
+        assert_eq!(rejects("spiffe://p/operator/zhang"), None);
+        assert!(rejects("spiffe://p/dc/b/gateway").is_some());
+        assert!(rejects("spiffe://p/dc/a/agent").is_some());
+        assert!(rejects("spiffe://q/dc/a/gateway").is_some());
+    }
+
+    #[test]
+    fn join_token_must_be_allowed_explicitly() {
+        let name = |text: &str| text.parse::<SpiffeId>().unwrap();
+        let (own, joiner) = (name("spiffe://p/control"), name("spiffe://p/dc/a/joiner/t-1"));
+        assert!(AllowedPeers::any().rejection(&own, &joiner).is_some());
+        assert_eq!(AllowedPeers::any().rejection(&own, &name("spiffe://p/dc/a/postgres")), None);
+        let control = AllowedPeers::any().or(AllowedPeers::roles(&[Role::Joiner]));
+        assert_eq!(control.rejection(&own, &joiner), None);
+    }
+
+    #[test]
+    fn alternatives_are_independent() {
+        let name = |text: &str| text.parse::<SpiffeId>().unwrap();
+        let own = name("spiffe://p/dc/a/gateway");
+        let local = AllowedPeers::roles(&[Role::Application]).within(&DcId::new("a").unwrap());
+        let allowed = AllowedPeers::roles(&[Role::Gateway]).or(local);
+        let rejects = |peer| allowed.rejection(&own, &name(peer)).is_some();
+        assert!(!rejects("spiffe://p/dc/b/gateway") && !rejects("spiffe://p/dc/a/application/app"));
+        assert!(rejects("spiffe://p/dc/b/application/app") && rejects("spiffe://p/dc/a/agent"));
+        assert!(rejects("spiffe://q/dc/a/application/app"));
+    }
+}

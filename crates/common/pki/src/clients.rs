@@ -1,0 +1,123 @@
+//! Client side of TLS: a stream connector and HTTP client builders.
+
+use std::io;
+use std::net::IpAddr;
+use std::sync::Arc;
+
+use dujiang_api::DcId;
+use rustls::pki_types::pem::PemObject as _;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{ClientConfig, RootCertStore};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
+
+use crate::acceptor::Peer;
+use crate::allowed_peers::AllowedPeers;
+use crate::error::Error;
+use crate::identity::Identity;
+use crate::spiffe::Role;
+
+/// Establishes TLS on outgoing connections.
+#[derive(Clone)]
+pub struct Connector(TlsConnector);
+
+impl std::fmt::Debug for Connector {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("Connector")
+    }
+}
+
+impl Connector {
+    /// Presents `identity` and requires a server certificate that matches `allowed`.
+    pub fn new(identity: &Identity, allowed: AllowedPeers) -> Result<Self, Error> {
+        Ok(Self(TlsConnector::from(Arc::new(crate::tls::client(identity, allowed)?))))
+    }
+
+    /// Like [`Self::new`], with an ALPN protocol.
+    pub fn with_protocol(identity: &Identity, allowed: AllowedPeers, protocol: &[u8]) -> Result<Self, Error> {
+        let mut config: ClientConfig = crate::tls::client(identity, allowed)?;
+        config.alpn_protocols = vec![protocol.to_vec()];
+        Ok(Self(TlsConnector::from(Arc::new(config))))
+    }
+
+    /// A connector for the databases of a data center.
+    pub fn to_database(identity: &Identity, dc: &DcId) -> Result<Self, Error> {
+        let allowed = AllowedPeers::roles(&[Role::Postgres]).within(dc);
+        Ok(Self(TlsConnector::from(Arc::new(crate::tls::database_client(identity, allowed)?))))
+    }
+
+    /// For a client without a certificate, to a server certified by one of these CAs (PEM).
+    pub fn anonymous(ca_certificates: &str) -> Result<Self, Error> {
+        Ok(Self(TlsConnector::from(Arc::new(anonymous_config(ca_certificates)?))))
+    }
+
+    /// Performs the handshake and verifies the certificate for `address`. The caller sets the timeout.
+    pub async fn connect<S>(&self, address: IpAddr, stream: S) -> io::Result<TlsStream<S>>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        self.0.connect(ServerName::IpAddress(address.into()), stream).await
+    }
+
+    /// Performs a handshake only to read the server's certificate. The caller sets the timeout.
+    pub async fn probe<S>(&self, address: IpAddr, stream: S) -> io::Result<Peer>
+    where
+        S: AsyncRead + AsyncWrite + Unpin,
+    {
+        let stream = self.connect(address, stream).await?;
+        Peer::from_chain(stream.get_ref().1.peer_certificates())
+    }
+}
+
+/// An HTTP client for servers without TLS. It trusts no certificate.
+pub fn plain_http_client() -> reqwest::ClientBuilder {
+    let config = ClientConfig::builder_with_provider(crate::tls::provider())
+        .with_protocol_versions(crate::tls::VERSIONS)
+        .expect("the provider has the suites of TLS 1.3")
+        .with_root_certificates(RootCertStore::empty())
+        .with_no_client_auth();
+    reqwest::Client::builder().no_proxy().tls_backend_preconfigured(config)
+}
+
+/// An HTTPS client without a client certificate that trusts the given CAs (PEM).
+pub fn anonymous_http_client(ca_certificates: &str) -> Result<reqwest::ClientBuilder, Error> {
+    let config = anonymous_config(ca_certificates)?;
+    Ok(reqwest::Client::builder().no_proxy().https_only(true).tls_backend_preconfigured(config))
+}
+
+fn anonymous_config(ca_certificates: &str) -> Result<ClientConfig, Error> {
+    Ok(ClientConfig::builder_with_provider(crate::tls::provider())
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots(ca_certificates)?)
+        .with_no_client_auth())
+}
+
+/// Parses all certificates in a PEM text; there are several during a CA rotation.
+fn roots(ca_certificates: &str) -> Result<RootCertStore, Error> {
+    let certificates =
+        CertificateDer::pem_slice_iter(ca_certificates.as_bytes()).collect::<Result<Vec<_>, _>>();
+    let unreadable = |error| Error::Invalid(format!("a certificate cannot be read: {error}"));
+    let mut roots = RootCertStore::empty();
+    match roots.add_parsable_certificates(certificates.map_err(unreadable)?) {
+        (0, _) => Err(Error::Invalid("no CA certificate found".to_owned())),
+        _ => Ok(roots),
+    }
+}
+
+/// An HTTP client for servers outside the platform. It presents `identity` to servers signed by `ca` (PEM);
+/// without a CA it supports only plain HTTP.
+pub fn external_http_client(identity: &Identity, ca: Option<&str>) -> Result<reqwest::ClientBuilder, Error> {
+    let roots = ca.map_or_else(|| Ok(RootCertStore::empty()), roots)?;
+    let config = ClientConfig::builder_with_provider(crate::tls::provider())
+        .with_safe_default_protocol_versions()?
+        .with_root_certificates(roots)
+        .with_client_cert_resolver(identity.client_resolver());
+    Ok(reqwest::Client::builder().no_proxy().tls_backend_preconfigured(config))
+}
+
+/// An HTTPS-only client with mutual TLS.
+pub fn http_client(identity: &Identity, allowed: AllowedPeers) -> Result<reqwest::ClientBuilder, Error> {
+    let config = crate::tls::client(identity, allowed)?;
+    Ok(reqwest::Client::builder().no_proxy().https_only(true).tls_backend_preconfigured(config))
+}

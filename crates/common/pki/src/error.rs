@@ -1,0 +1,46 @@
+//! The crate's error type.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+/// A certificate or key could not be generated, loaded or used.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A file cannot be read or written.
+    #[error("cannot {operation} {}", path.display())]
+    File {
+        /// The attempted operation.
+        operation: &'static str,
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        #[source]
+        source: io::Error,
+    },
+    /// A file has invalid content.
+    #[error("{} is not usable: {reason}", path.display())]
+    Unusable {
+        /// The file.
+        path: PathBuf,
+        /// What is wrong with it.
+        reason: String,
+    },
+    /// Invalid input.
+    #[error("{0}")]
+    Invalid(String),
+    /// A certificate or signing request cannot be made or read.
+    #[error("cannot generate or parse the certificate")]
+    Certificate(#[from] rcgen::Error),
+    /// TLS cannot be configured.
+    #[error("TLS cannot be configured")]
+    Tls(#[from] rustls::Error),
+    /// The verifier cannot be made.
+    #[error("cannot build the certificate verifier")]
+    Verifier(#[from] rustls::server::VerifierBuilderError),
+}
+
+impl Error {
+    pub(crate) fn file(operation: &'static str, path: &Path) -> impl FnOnce(io::Error) -> Self {
+        move |source| Self::File { operation, path: path.to_owned(), source }
+    }
+}

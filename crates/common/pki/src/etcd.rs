@@ -1,0 +1,53 @@
+//! TLS files and flags for etcd and etcdctl. etcd rereads its certificate and key for every handshake.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::bundle::{Bundle, write_secret};
+use crate::error::Error;
+use crate::spiffe::STORE_COMMON_NAME;
+
+/// A bundle issued by the store CA, and a separate file with the CA certificate.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EtcdFiles {
+    identity: PathBuf,
+    ca: PathBuf,
+}
+
+impl EtcdFiles {
+    /// Writes the CA certificate next to the bundle, because etcd rejects a CA file that contains a key.
+    pub fn of(identity: &Path) -> Result<Self, Error> {
+        let ca = identity.with_extension("ca");
+        let bundle = Bundle::read(identity)?;
+        // Skipping an unchanged file lets a member start on a full disk.
+        if fs::read_to_string(&ca).ok().as_deref() != Some(bundle.ca_certificate()) {
+            write_secret(&ca, bundle.ca_certificate())?;
+        }
+        Ok(Self { identity: identity.to_owned(), ca })
+    }
+
+    /// Flags of an etcd member. Clients need any certificate of the store CA, peers one with the members'
+    /// common name. A peer's source address is not verified, because a host may have addresses that its
+    /// certificate does not list.
+    pub fn member_options(&self) -> Vec<String> {
+        let (identity, ca) = (self.identity.display(), self.ca.display());
+        vec![
+            format!("--cert-file={identity}"),
+            format!("--key-file={identity}"),
+            format!("--trusted-ca-file={ca}"),
+            "--client-cert-auth".to_owned(),
+            format!("--peer-cert-file={identity}"),
+            format!("--peer-key-file={identity}"),
+            format!("--peer-trusted-ca-file={ca}"),
+            "--peer-client-cert-auth".to_owned(),
+            format!("--peer-cert-allowed-cn={STORE_COMMON_NAME}"),
+            "--experimental-peer-skip-client-san-verification".to_owned(),
+        ]
+    }
+
+    /// Flags of etcdctl.
+    pub fn client_options(&self) -> Vec<String> {
+        let (identity, ca) = (self.identity.display(), self.ca.display());
+        vec![format!("--cert={identity}"), format!("--key={identity}"), format!("--cacert={ca}")]
+    }
+}

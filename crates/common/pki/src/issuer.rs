@@ -1,0 +1,94 @@
+//! The platform's issuer of JWT access tokens (RFC 7519), signed with ES256 (RFC 7518, section 3.4).
+
+use std::path::Path;
+use std::time::SystemTime;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use dujiang_api::PlatformId;
+use dujiang_api::auth::{AppTokenRequest, Jwks, platform_issuer};
+use ring::digest::{SHA256, digest};
+use ring::rand::SystemRandom;
+use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
+use serde_json::{Value, json};
+
+use crate::error::Error;
+
+/// Signs access tokens with a key that is used for nothing else.
+#[derive(Debug)]
+pub struct TokenIssuer {
+    name: String,
+    key: EcdsaKeyPair,
+    public_key: Value,
+}
+
+impl TokenIssuer {
+    /// An issuer with a new key that is not persisted. `name` is the `iss` claim.
+    pub fn generate(name: String) -> Result<Self, Error> {
+        Self::new(name, &rcgen::KeyPair::generate()?)
+    }
+
+    /// The issuer of a platform, from a PEM file with a P-256 key in PKCS #8 format.
+    pub(crate) fn open(platform: &PlatformId, path: &Path) -> Result<Self, Error> {
+        let issuer = rcgen::KeyPair::from_pem(&read(path)?).map_err(Error::from);
+        let issuer = issuer.and_then(|key| Self::new(platform_issuer(platform), &key));
+        issuer.map_err(|error| Error::Unusable { path: path.to_owned(), reason: error.to_string() })
+    }
+
+    fn new(name: String, key: &rcgen::KeyPair) -> Result<Self, Error> {
+        let key = EcdsaKeyPair::from_pkcs8(
+            &ECDSA_P256_SHA256_FIXED_SIGNING,
+            key.serialized_der(),
+            &SystemRandom::new(),
+        )
+        .map_err(|error| Error::Invalid(format!("the token signing key is not a P-256 key: {error}")))?;
+        // An uncompressed point: the byte 4, then both coordinates.
+        let (x, y) = key.public_key().as_ref()[1..].split_at(32);
+        let [x, y] = [x, y].map(|coordinate| URL_SAFE_NO_PAD.encode(coordinate));
+        // The key ID is the JWK thumbprint (RFC 7638).
+        let canonical = format!(r#"{{"crv":"P-256","kty":"EC","x":"{x}","y":"{y}"}}"#);
+        let kid = URL_SAFE_NO_PAD.encode(digest(&SHA256, canonical.as_bytes()));
+        let public_key =
+            json!({"kty": "EC", "crv": "P-256", "x": x, "y": y, "kid": kid, "alg": "ES256", "use": "sig"});
+        Ok(Self { name, key, public_key })
+    }
+
+    /// The public key that verifies this issuer's tokens.
+    pub fn jwks(&self) -> Jwks {
+        Jwks { keys: vec![self.public_key.clone()] }
+    }
+
+    /// Signs a token that is valid from now. Additional claims never replace the issuer's own.
+    pub fn issue(&self, audience: &str, request: &AppTokenRequest) -> Result<String, Error> {
+        let now = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let header = json!({"alg": "ES256", "typ": "JWT", "kid": self.public_key["kid"]});
+        let mut claims = json!(request.claims);
+        claims["iss"] = self.name.as_str().into();
+        claims["aud"] = audience.into();
+        claims["sub"] = request.subject.as_str().into();
+        claims["scope"] = request.scopes.join(" ").into();
+        claims["iat"] = now.into();
+        claims["exp"] = (now + u64::from(request.ttl_s)).into();
+        let message = [header, claims].map(|part| URL_SAFE_NO_PAD.encode(part.to_string())).join(".");
+        let signature = self.key.sign(&SystemRandom::new(), message.as_bytes());
+        let signature =
+            signature.map_err(|_| Error::Invalid("signing the access token failed".to_owned()))?;
+        Ok(format!("{message}.{}", URL_SAFE_NO_PAD.encode(signature)))
+    }
+}
+
+/// Reads a file that holds one JWT from an external provider. Other content is an error, so that a wrong path never sends a
+/// secret to an application.
+pub fn read_token_file(path: &Path) -> Result<String, Error> {
+    let text = read(path)?;
+    let parts: Vec<&str> = text.trim().split('.').collect();
+    if parts.len() != 3 || parts.iter().any(|part| URL_SAFE_NO_PAD.decode(part).is_err()) {
+        let reason = "the file must contain one JWT access token and nothing else".to_owned();
+        return Err(Error::Unusable { path: path.to_owned(), reason });
+    }
+    Ok(text.trim().to_owned())
+}
+
+fn read(path: &Path) -> Result<String, Error> {
+    std::fs::read_to_string(path).map_err(Error::file("read", path))
+}

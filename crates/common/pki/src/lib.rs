@@ -1,0 +1,45 @@
+//! The platform's public key infrastructure: CAs, short-lived certificates with SPIFFE IDs, mutual TLS 1.3,
+//! join tokens, JWTs and derived database passwords.
+//!
+//! Every connection between hosts authenticates both ends and restricts the peer's role. Processes of one
+//! user on one host may use Unix domain sockets instead. Browsers and customers use TLS without a client
+//! certificate.
+
+mod acceptor;
+mod allowed_peers;
+mod bundle;
+mod ca;
+mod clients;
+mod error;
+mod etcd;
+mod identity;
+mod issuer;
+mod join_token;
+mod listener;
+mod public;
+mod reload;
+mod secret;
+mod spiffe;
+mod tls;
+mod uds;
+
+pub mod jwt;
+pub mod postgres;
+pub mod testing;
+
+pub use acceptor::{Acceptor, Peer};
+pub use allowed_peers::AllowedPeers;
+pub use bundle::{Bundle, SigningRequest};
+pub use ca::{CaDirectory, CertificateAuthority, IssuancePolicy, LIFETIME, ca_file};
+pub use clients::{Connector, anonymous_http_client, external_http_client, http_client, plain_http_client};
+pub use error::Error;
+pub use etcd::EtcdFiles;
+pub use identity::Identity;
+pub use issuer::{TokenIssuer, read_token_file};
+pub use join_token::JoinToken;
+pub use listener::TlsListener;
+pub use public::{PublicAcceptor, ServerCertificate};
+pub use reload::CertificateReloader;
+pub use secret::PlatformSecret;
+pub use spiffe::{AGENT_DATABASE_ROLE, REPLICATION_DATABASE_ROLE, Role, STORE_COMMON_NAME, SpiffeId};
+pub use uds::{UdsListener, accept_uds, connect_uds};

@@ -1,0 +1,80 @@
+//! TLS listeners for the HTTP serve loop.
+
+use std::io;
+
+use dujiang_service::http::{Connection, Handshake, Listener};
+use tokio::net::TcpListener;
+
+use crate::acceptor::Acceptor;
+use crate::public::PublicAcceptor;
+use crate::uds::{UdsListener, accept_uds};
+
+/// A TCP listener that performs a TLS handshake on each connection.
+#[derive(Debug)]
+pub struct TlsListener {
+    tcp: TcpListener,
+    mode: Mode,
+    uds: Option<UdsListener>,
+    close_on_expiry: bool,
+}
+
+#[derive(Debug, Clone)]
+enum Mode {
+    Mutual(Acceptor),
+    Public(PublicAcceptor),
+}
+
+impl TlsListener {
+    /// Requires a client certificate, and adds its [`crate::Peer`] to each request's extensions.
+    pub fn mutual(tcp: TcpListener, acceptor: Acceptor) -> Self {
+        Self { tcp, mode: Mode::Mutual(acceptor), uds: None, close_on_expiry: false }
+    }
+
+    /// Accepts clients without a certificate.
+    pub fn public(tcp: TcpListener, acceptor: PublicAcceptor) -> Self {
+        Self { tcp, mode: Mode::Public(acceptor), uds: None, close_on_expiry: false }
+    }
+
+    /// Drains each connection when its client certificate expires.
+    #[must_use]
+    pub fn close_on_expiry(self) -> Self {
+        Self { close_on_expiry: true, ..self }
+    }
+
+    /// Also accepts local processes of the same user on a Unix domain socket. Their requests have no `Peer`.
+    #[must_use]
+    pub fn with_uds(self) -> Self {
+        let uds = self.tcp.local_addr().and_then(UdsListener::bind).inspect_err(|error| {
+            tracing::warn!(%error, "cannot bind the Unix domain socket; local clients will use TCP");
+        });
+        Self { uds: uds.ok(), ..self }
+    }
+}
+
+impl Listener for TlsListener {
+    async fn next_connection(&self) -> io::Result<Handshake> {
+        let tcp = tokio::select! {
+            tcp = self.tcp.next_connection() => tcp?,
+            Some(stream) = async { Some(self.uds.as_ref()?.accept().await) } => {
+                let stream = stream?;
+                return Ok(Box::pin(async { accept_uds(stream).await.map(Connection::new) }));
+            }
+        };
+        let (mode, close_on_expiry) = (self.mode.clone(), self.close_on_expiry);
+        Ok(Box::pin(async move {
+            let mut connection = tcp.await?;
+            match mode {
+                Mode::Public(acceptor) => {
+                    connection.stream = Box::new(acceptor.accept(connection.stream).await?)
+                }
+                Mode::Mutual(acceptor) => {
+                    let (stream, peer) = acceptor.accept(connection.stream).await?;
+                    connection.stream = Box::new(stream);
+                    connection.max_age = close_on_expiry.then(|| peer.remaining());
+                    connection.extensions.insert(peer);
+                }
+            }
+            Ok(connection)
+        }))
+    }
+}

@@ -1,0 +1,257 @@
+//! SPIFFE IDs, which name a certificate's platform, data center and role.
+
+use std::fmt;
+use std::str::FromStr;
+
+use dujiang_api::{AppId, DcId, PlatformId};
+use serde::{Deserialize, Serialize};
+
+use crate::error::Error;
+
+/// Scheme of the URI that names an identity.
+const SCHEME: &str = "spiffe://";
+/// The agent's PostgreSQL role, and the common name of its certificate.
+pub const AGENT_DATABASE_ROLE: &str = "dujiang";
+/// The PostgreSQL role for replication, and the common name of database certificates.
+pub const REPLICATION_DATABASE_ROLE: &str = "dujiang_replication";
+/// Common name that distinguishes etcd members from etcd clients.
+pub const STORE_COMMON_NAME: &str = "etcd";
+
+/// The function of a certificate's holder.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Role {
+    /// A control server.
+    Control,
+    /// A data center's agent.
+    Agent,
+    /// A data center's gateway.
+    Gateway,
+    /// A data center's telemetry collector.
+    Telemetry,
+    /// An application instance; the subject is the application's name.
+    Application,
+    /// A unit's database.
+    Postgres,
+    /// A member of the store.
+    Store,
+    /// A person or pipeline; the subject is the user name.
+    Operator,
+    /// The holder of a join token; the subject is the token's name.
+    Joiner,
+}
+
+impl Role {
+    /// Every role.
+    pub const ALL: &'static [Self] = &[
+        Self::Control,
+        Self::Agent,
+        Self::Gateway,
+        Self::Telemetry,
+        Self::Application,
+        Self::Postgres,
+        Self::Store,
+        Self::Operator,
+        Self::Joiner,
+    ];
+
+    /// The role's path segment in a SPIFFE ID.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Control => "control",
+            Self::Agent => "agent",
+            Self::Gateway => "gateway",
+            Self::Telemetry => "telemetry",
+            Self::Application => "application",
+            Self::Postgres => "postgres",
+            Self::Store => "store",
+            Self::Operator => "operator",
+            Self::Joiner => "joiner",
+        }
+    }
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+/// A SPIFFE ID: `spiffe://PLATFORM[/dc/DC]/ROLE[/SUBJECT]`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct SpiffeId {
+    platform: PlatformId,
+    dc: Option<DcId>,
+    role: Role,
+    subject: Option<AppId>,
+}
+
+impl SpiffeId {
+    /// A process that is the only one of its role in its data center.
+    pub fn in_dc(platform: &PlatformId, dc: &DcId, role: Role) -> Self {
+        Self { platform: platform.clone(), dc: Some(dc.clone()), role, subject: None }
+    }
+
+    /// Instances of an application in a data center.
+    pub fn application(platform: &PlatformId, dc: &DcId, application: &AppId) -> Self {
+        Self { subject: Some(application.clone()), ..Self::in_dc(platform, dc, Role::Application) }
+    }
+
+    /// A control server outside the data centers.
+    pub fn control(platform: &PlatformId) -> Self {
+        Self { platform: platform.clone(), dc: None, role: Role::Control, subject: None }
+    }
+
+    /// An operator. Fails if `name` is not a valid resource name.
+    pub fn operator(platform: &PlatformId, name: &str) -> Result<Self, Error> {
+        let name = AppId::new(name).map_err(|error| Error::Invalid(error.to_string()))?;
+        Ok(Self { platform: platform.clone(), dc: None, role: Role::Operator, subject: Some(name) })
+    }
+
+    /// The holder of a join token.
+    pub fn joiner(platform: &PlatformId, dc: &DcId, token: &str) -> Result<Self, Error> {
+        let token = AppId::new(token).map_err(|error| Error::Invalid(error.to_string()))?;
+        Ok(Self { subject: Some(token), ..Self::in_dc(platform, dc, Role::Joiner) })
+    }
+
+    /// The platform.
+    pub fn platform(&self) -> &PlatformId {
+        &self.platform
+    }
+
+    /// The data center, if it belongs to one.
+    pub fn dc(&self) -> Option<&DcId> {
+        self.dc.as_ref()
+    }
+
+    /// The role.
+    pub fn role(&self) -> Role {
+        self.role
+    }
+
+    /// The name of the application, operator or token.
+    pub fn subject(&self) -> Option<&str> {
+        self.subject.as_ref().map(AppId::as_str)
+    }
+
+    /// The certificate's common name, by which PostgreSQL and etcd authenticate. Identities that must not
+    /// match a database role or an etcd member get a slash in it.
+    pub(crate) fn common_name(&self) -> String {
+        match (self.role, &self.subject) {
+            (Role::Agent, _) => AGENT_DATABASE_ROLE.to_owned(),
+            (Role::Postgres, _) => REPLICATION_DATABASE_ROLE.to_owned(),
+            (Role::Store, _) => STORE_COMMON_NAME.to_owned(),
+            (Role::Application, Some(name)) => name.to_string(),
+            (role, Some(name)) => format!("{role}/{name}"),
+            (role, None) => format!("role/{role}"),
+        }
+    }
+}
+
+impl fmt::Display for SpiffeId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{SCHEME}{}", self.platform)?;
+        if let Some(dc) = &self.dc {
+            write!(f, "/dc/{dc}")?;
+        }
+        write!(f, "/{}", self.role)?;
+        self.subject.as_ref().map_or(Ok(()), |name| write!(f, "/{name}"))
+    }
+}
+
+impl FromStr for SpiffeId {
+    type Err = Error;
+    fn from_str(text: &str) -> Result<Self, Error> {
+        let invalid = || {
+            Error::Invalid(format!(
+                "{text:?} is not a valid SPIFFE ID; expected {SCHEME}PLATFORM[/dc/DC]/ROLE[/SUBJECT]"
+            ))
+        };
+        let mut segments = text.strip_prefix(SCHEME).ok_or_else(invalid)?.split('/').peekable();
+        let platform =
+            segments.next().and_then(|segment| PlatformId::new(segment).ok()).ok_or_else(invalid)?;
+        let dc = match segments.next_if_eq(&"dc") {
+            Some(_) => Some(segments.next().and_then(|segment| DcId::new(segment).ok()).ok_or_else(invalid)?),
+            None => None,
+        };
+        let role = segments.next().ok_or_else(invalid)?;
+        let role = *Role::ALL.iter().find(|known| known.as_str() == role).ok_or_else(invalid)?;
+        let name = segments.next().map(AppId::new).transpose().map_err(|_| invalid())?;
+        let needs_subject = matches!(role, Role::Application | Role::Operator | Role::Joiner);
+        let needs_dc = !matches!(role, Role::Control | Role::Operator);
+        let unexpected_dc = role == Role::Operator && dc.is_some();
+        if segments.next().is_some()
+            || needs_subject != name.is_some()
+            || needs_dc && dc.is_none()
+            || unexpected_dc
+        {
+            return Err(invalid());
+        }
+        Ok(Self { platform, dc, role, subject: name })
+    }
+}
+
+impl TryFrom<String> for SpiffeId {
+    type Error = Error;
+    fn try_from(text: String) -> Result<Self, Error> {
+        text.parse()
+    }
+}
+
+impl From<SpiffeId> for String {
+    fn from(name: SpiffeId) -> Self {
+        name.to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn round_trips() {
+        for text in [
+            "spiffe://demo/dc/a/agent",
+            "spiffe://demo/dc/a/application/app",
+            "spiffe://demo/control",
+            "spiffe://demo/dc/a/control",
+            "spiffe://demo/operator/zhang",
+            "spiffe://demo/dc/a/joiner/t-0190f3b2",
+        ] {
+            assert_eq!(text.parse::<SpiffeId>().unwrap().to_string(), text);
+        }
+    }
+
+    #[test]
+    fn rejects_invalid_ids() {
+        for text in [
+            "http://demo/control",
+            "spiffe://demo",
+            "spiffe://demo/",
+            "spiffe://demo/agent",
+            "spiffe://demo/dc/a",
+            "spiffe://demo/dc/a/agent/x",
+            "spiffe://demo/dc/a/application",
+            "spiffe://demo/dc/a/application/app/more",
+            "spiffe://demo/dc/a/operator/zhang",
+            "spiffe://demo/operator",
+            "spiffe://demo/joiner/t-0190f3b2",
+            "spiffe://demo/dc/a/joiner",
+            "spiffe://demo/dc/A/agent",
+            "spiffe://demo/dc/a/root",
+        ] {
+            assert!(text.parse::<SpiffeId>().is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn only_database_clients_match_a_database_role() {
+        let common = |text: &str| text.parse::<SpiffeId>().unwrap().common_name();
+        assert_eq!(common("spiffe://p/dc/a/application/app"), "app");
+        assert_eq!(common("spiffe://p/dc/a/agent"), "dujiang");
+        for other in ["spiffe://p/operator/app", "spiffe://p/dc/a/gateway", "spiffe://p/control"] {
+            assert!(common(other).contains('/'), "{other}");
+        }
+    }
+}

@@ -1,0 +1,120 @@
+//! Test fixtures: an in-memory CA and an OIDC provider.
+
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::Path;
+use std::sync::Arc;
+
+use dujiang_api::{AppId, DcId, PlatformId};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+
+use crate::bundle::Bundle;
+use crate::ca::{CaDirectory, CertificateAuthority, IssuancePolicy};
+use crate::identity::Identity;
+use crate::issuer::TokenIssuer;
+use crate::spiffe::{Role, SpiffeId};
+
+/// A CA that issues any identity for 127.0.0.1.
+#[derive(Debug, Clone)]
+pub struct TestCa(Arc<CertificateAuthority>);
+
+impl Default for TestCa {
+    fn default() -> Self {
+        Self::new("test")
+    }
+}
+
+impl TestCa {
+    /// A new CA for the named platform.
+    pub fn new(platform: &str) -> Self {
+        let platform = PlatformId::new(platform).expect("valid platform name");
+        let generated = CertificateAuthority::generate(&platform, "platform", IssuancePolicy::default());
+        Self(Arc::new(generated.expect("generate the CA")))
+    }
+
+    /// A CA whose certificates expire after `lifetime_s` seconds.
+    pub fn with_lifetime(lifetime_s: u64) -> Self {
+        let platform = PlatformId::new("test").expect("valid platform name");
+        let generated = CertificateAuthority::generate(&platform, "platform", IssuancePolicy { lifetime_s });
+        Self(Arc::new(generated.expect("generate the CA")))
+    }
+
+    /// A CA stored in `dir`, for tests with several processes.
+    pub fn persisted_in(dir: &Path) -> Self {
+        let platform = PlatformId::new("test").expect("valid platform name");
+        let ca_dir = CaDirectory::of(dir);
+        ca_dir.prepare(&platform, IssuancePolicy::default()).expect("generate the CA");
+        Self(Arc::new(ca_dir.platform().expect("load the CA")))
+    }
+
+    /// The underlying CA.
+    pub fn ca(&self) -> Arc<CertificateAuthority> {
+        Arc::clone(&self.0)
+    }
+
+    /// An identity for a SPIFFE path such as `dc/a/agent`.
+    pub fn identity(&self, path: &str) -> Identity {
+        let name = self.name(path);
+        let issued = Identity::from_ca(self.ca(), &name, &addresses());
+        issued.expect("issue the certificate")
+    }
+
+    /// A bundle for a SPIFFE path.
+    pub fn bundle(&self, path: &str) -> Bundle {
+        self.0.issue(&self.name(path), &addresses()).expect("issue the certificate")
+    }
+
+    /// The SPIFFE ID of a path.
+    pub fn name(&self, path: &str) -> SpiffeId {
+        let text = format!("spiffe://{}/{path}", self.0.platform());
+        text.parse().expect("valid SPIFFE path")
+    }
+
+    /// The identity of a role in a data center.
+    pub fn in_dc(&self, dc: &DcId, role: Role) -> Identity {
+        self.identity(&format!("dc/{dc}/{role}"))
+    }
+
+    /// The identity of an application in a data center.
+    pub fn application(&self, dc: &DcId, application: &AppId) -> Identity {
+        self.identity(&format!("dc/{dc}/application/{application}"))
+    }
+}
+
+fn addresses() -> [IpAddr; 1] {
+    [Ipv4Addr::LOCALHOST.into()]
+}
+
+/// An OIDC provider on a loopback port that serves discovery and keys until it is dropped.
+#[derive(Debug)]
+pub struct TestProvider {
+    /// The issuer URL.
+    pub url: String,
+    /// Signs the provider's tokens.
+    pub issuer: TokenIssuer,
+    _server: tokio::task::JoinSet<()>,
+}
+
+impl TestProvider {
+    /// Starts a provider with a new key.
+    pub async fn start() -> Self {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
+        let url = format!("http://{}", listener.local_addr().expect("the listener is bound"));
+        let issuer = TokenIssuer::generate(url.clone()).expect("a key can be generated");
+        let discovery = serde_json::json!({"issuer": url, "jwks_uri": format!("{url}/keys")}).to_string();
+        let keys = serde_json::json!(issuer.jwks()).to_string();
+        let mut server = tokio::task::JoinSet::new();
+        server.spawn(async move {
+            while let Ok((stream, _)) = listener.accept().await {
+                let (mut stream, mut head) = (BufReader::new(stream), String::new());
+                while stream.read_line(&mut head).await.is_ok_and(|length| length > 2) {}
+                let body = match head.split(' ').nth(1) {
+                    Some("/.well-known/openid-configuration") => &discovery,
+                    Some("/keys") => &keys,
+                    _ => continue,
+                };
+                let _ = stream.write_all(format!("HTTP/1.0 200 OK\r\n\r\n{body}").as_bytes()).await;
+            }
+        });
+        Self { url, issuer, _server: server }
+    }
+}

@@ -1,0 +1,180 @@
+//! rustls configuration for mutual TLS 1.3, with verifiers that also check the peer's SPIFFE ID.
+
+use std::sync::Arc;
+
+use rustls::client::WebPkiServerVerifier;
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::CryptoProvider;
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::WebPkiClientVerifier;
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{
+    CertificateError, ClientConfig, DigitallySignedStruct, DistinguishedName, ServerConfig, SignatureScheme,
+};
+
+use crate::allowed_peers::AllowedPeers;
+use crate::bundle::CertificateInfo;
+use crate::error::Error;
+use crate::identity::Identity;
+use crate::spiffe::SpiffeId;
+
+pub(crate) const VERSIONS: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::TLS13];
+
+pub(crate) fn provider() -> Arc<CryptoProvider> {
+    Arc::new(rustls::crypto::ring::default_provider())
+}
+
+/// Server configuration. Resumption is disabled so that every connection presents a currently valid
+/// certificate.
+pub(crate) fn server(identity: &Identity, allowed: AllowedPeers) -> Result<ServerConfig, Error> {
+    let inner = WebPkiClientVerifier::builder_with_provider(identity.roots(), provider()).build()?;
+    let verifier =
+        Arc::new(ClientVerifier { inner, peer_check: PeerCheck { own: identity.name().clone(), allowed } });
+    let mut config = ServerConfig::builder_with_provider(provider())
+        .with_protocol_versions(VERSIONS)?
+        .with_client_cert_verifier(verifier)
+        .with_cert_resolver(identity.server_resolver());
+    config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+    config.send_tls13_tickets = 0;
+    Ok(config)
+}
+
+/// Client configuration. The server certificate must also list the dialed address.
+pub(crate) fn client(identity: &Identity, allowed: AllowedPeers) -> Result<ClientConfig, Error> {
+    client_with(provider(), identity, allowed)
+}
+
+/// Client configuration for PostgreSQL, which supports only P-256. Offering another group first costs a round
+/// trip.
+pub(crate) fn database_client(identity: &Identity, allowed: AllowedPeers) -> Result<ClientConfig, Error> {
+    let groups = vec![rustls::crypto::ring::kx_group::SECP256R1];
+    let provider = CryptoProvider { kx_groups: groups, ..rustls::crypto::ring::default_provider() };
+    client_with(Arc::new(provider), identity, allowed)
+}
+
+fn client_with(
+    crypto: Arc<CryptoProvider>,
+    identity: &Identity,
+    allowed: AllowedPeers,
+) -> Result<ClientConfig, Error> {
+    let inner = WebPkiServerVerifier::builder_with_provider(identity.roots(), provider()).build()?;
+    let verifier =
+        Arc::new(ServerVerifier { inner, peer_check: PeerCheck { own: identity.name().clone(), allowed } });
+    let mut config = ClientConfig::builder_with_provider(crypto)
+        .with_protocol_versions(VERSIONS)?
+        .dangerous() // the custom verifier wraps the default one and only adds a check
+        .with_custom_certificate_verifier(verifier)
+        .with_client_cert_resolver(identity.client_resolver());
+    config.resumption = rustls::client::Resumption::disabled();
+    Ok(config)
+}
+
+/// Checks a certificate's SPIFFE ID against the allowed peers.
+#[derive(Debug)]
+struct PeerCheck {
+    own: SpiffeId,
+    allowed: AllowedPeers,
+}
+
+impl PeerCheck {
+    fn verify(&self, certificate: &CertificateDer<'_>) -> Result<(), rustls::Error> {
+        let bad = rustls::Error::InvalidCertificate(CertificateError::BadEncoding);
+        let info = CertificateInfo::parse(certificate).map_err(|_| bad)?;
+        match self.allowed.rejection(&self.own, &info.name) {
+            None => Ok(()),
+            Some(reason) => {
+                tracing::warn!(reason, "TLS peer rejected");
+                Err(rustls::Error::InvalidCertificate(CertificateError::ApplicationVerificationFailure))
+            }
+        }
+    }
+}
+
+#[derive(Debug)]
+struct ClientVerifier {
+    inner: Arc<dyn ClientCertVerifier>,
+    peer_check: PeerCheck,
+}
+
+impl ClientCertVerifier for ClientVerifier {
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        self.inner.root_hint_subjects()
+    }
+
+    fn verify_client_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, rustls::Error> {
+        let verified = self.inner.verify_client_cert(certificate, intermediates, now)?;
+        self.peer_check.verify(certificate)?;
+        Ok(verified)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.inner.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.inner.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.inner.supported_verify_schemes()
+    }
+}
+
+#[derive(Debug)]
+struct ServerVerifier {
+    inner: Arc<WebPkiServerVerifier>,
+    peer_check: PeerCheck,
+}
+
+impl ServerCertVerifier for ServerVerifier {
+    fn verify_server_cert(
+        &self,
+        certificate: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        server_name: &ServerName<'_>,
+        ocsp_response: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, rustls::Error> {
+        let verified =
+            self.inner.verify_server_cert(certificate, intermediates, server_name, ocsp_response, now)?;
+        self.peer_check.verify(certificate)?;
+        Ok(verified)
+    }
+
+    fn verify_tls12_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.inner.verify_tls12_signature(message, certificate, signature)
+    }
+
+    fn verify_tls13_signature(
+        &self,
+        message: &[u8],
+        certificate: &CertificateDer<'_>,
+        signature: &DigitallySignedStruct,
+    ) -> Result<HandshakeSignatureValid, rustls::Error> {
+        self.inner.verify_tls13_signature(message, certificate, signature)
+    }
+
+    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+        self.inner.supported_verify_schemes()
+    }
+}

@@ -1,0 +1,142 @@
+//! Atomic file replacement, and helpers for small state files and directories.
+
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::io::{self, Write};
+use std::os::unix::fs::{DirBuilderExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::path::Path;
+
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// The largest state file, the agent's resource cache, has a few kilobytes per unit.
+const JSON_BYTES_MAX: u64 = 16 << 20;
+
+/// Mode of a world-readable file.
+pub const MODE_PUBLIC: u32 = 0o644;
+/// Mode of a file that only its owner can read.
+pub const MODE_SECRET: u32 = 0o600;
+
+/// Writes `PATH.new`, passes it to `prepare` and renames it to `path`. Writers of one path must be serialized.
+pub fn replace(
+    path: &Path,
+    content: &[u8],
+    mode: u32,
+    prepare: impl FnOnce(&File) -> io::Result<()>,
+) -> io::Result<()> {
+    let mut temporary = path.as_os_str().to_owned();
+    temporary.push(".new");
+    // A leftover from a crash may have another owner or be a symbolic link.
+    remove_file(temporary.as_ref())?;
+    let mut file = OpenOptions::new().write(true).create_new(true).mode(mode).open(&temporary)?;
+    // Overrides the umask.
+    file.set_permissions(Permissions::from_mode(mode))?;
+    file.write_all(content)?;
+    prepare(&file)?;
+    fs::rename(temporary, path)
+}
+
+/// Replaces a file atomically without `fsync`; a power failure can lose the content.
+pub fn write_atomically(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    replace(path, content, mode, |_| Ok(()))
+}
+
+/// Replaces a file atomically, and syncs the file and its directory.
+pub fn write_durably(path: &Path, content: &[u8], mode: u32) -> io::Result<()> {
+    replace(path, content, mode, File::sync_all)?;
+    sync_dir(parent(path))
+}
+
+/// Writes world-readable JSON with [`write_durably`].
+pub fn write_json<T: Serialize>(path: &Path, value: &T) -> io::Result<()> {
+    write_durably(path, &serde_json::to_vec_pretty(value)?, MODE_PUBLIC)
+}
+
+/// Reads up to 16 MiB of JSON; `None` if the file does not exist.
+pub fn read_json<T: DeserializeOwned>(path: &Path) -> io::Result<Option<T>> {
+    match if_exists(fs::metadata(path))? {
+        Some(meta) if meta.len() > JSON_BYTES_MAX => {
+            Err(io::Error::new(io::ErrorKind::InvalidData, "the file is larger than 16 MiB"))
+        }
+        Some(_) => Ok(Some(serde_json::from_slice(&fs::read(path)?)?)),
+        None => Ok(None),
+    }
+}
+
+/// Maps a "not found" error to `None`.
+pub fn if_exists<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+    match result {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+        other => other.map(Some),
+    }
+}
+
+/// Removes a file if it exists.
+pub fn remove_file(path: &Path) -> io::Result<()> {
+    if_exists(fs::remove_file(path)).map(drop)
+}
+
+/// Removes a directory tree if it exists.
+pub fn remove_dir(path: &Path) -> io::Result<()> {
+    if_exists(fs::remove_dir_all(path)).map(drop)
+}
+
+/// Durably copies a directory tree into a private directory, skipping symbolic links.
+pub fn copy_dir(from: &Path, to: &Path) -> io::Result<()> {
+    create_private_dir(to)?;
+    for entry in fs::read_dir(from)? {
+        let entry = entry?;
+        let (kind, target) = (entry.file_type()?, to.join(entry.file_name()));
+        if kind.is_dir() {
+            copy_dir(&entry.path(), &target)?;
+        } else if kind.is_file() {
+            fs::copy(entry.path(), &target)?;
+            File::open(&target)?.sync_all()?;
+        }
+    }
+    sync_dir(to)
+}
+
+/// Makes a directory's entries durable.
+pub fn sync_dir(dir: &Path) -> io::Result<()> {
+    File::open(dir)?.sync_all()
+}
+
+/// The directory that contains `path`; `.` for a bare file name.
+pub fn parent(path: &Path) -> &Path {
+    path.parent().map_or(path, |dir| if dir.as_os_str().is_empty() { Path::new(".") } else { dir })
+}
+
+/// Creates a directory and its missing ancestors with mode 0700.
+pub fn create_private_dir(path: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(path)
+}
+
+/// Inode, size and modification time of a file, for detecting its replacement.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct FileVersion(u64, u64, (i64, i64));
+
+impl FileVersion {
+    /// The file's current version; `None` if it is inaccessible.
+    pub fn of(path: &Path) -> Option<Self> {
+        let meta = fs::metadata(path).ok()?;
+        Some(Self(meta.ino(), meta.size(), (meta.mtime(), meta.mtime_nsec())))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn replacement_ignores_leftovers_and_fails_atomically() {
+        let dir = tempfile::tempdir().unwrap();
+        let (path, victim) = (dir.path().join("key"), dir.path().join("victim"));
+        std::os::unix::fs::symlink(&victim, dir.path().join("key.new")).unwrap();
+        write_durably(&path, b"old", MODE_SECRET).unwrap();
+        assert!(!victim.exists());
+        assert_eq!(fs::metadata(&path).unwrap().mode() & 0o777, MODE_SECRET);
+        replace(&path, b"new", MODE_SECRET, |_| Err(io::ErrorKind::StorageFull.into())).unwrap_err();
+        assert_eq!(fs::read(&path).unwrap(), b"old");
+        assert_eq!(parent(Path::new("key")), Path::new("."));
+    }
+}

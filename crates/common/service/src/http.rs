@@ -1,0 +1,217 @@
+//! The HTTP/1.1 serve loop: connection limits, timeouts and graceful shutdown, over any [`Listener`].
+
+use std::io;
+use std::net::IpAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::http::{Extensions, Request, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::{Json, Router};
+use dujiang_api::Problem;
+use dujiang_api::error::PROBLEM_MEDIA_TYPE;
+use hyper::body::Incoming;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::{TokioIo, TokioTimer};
+use prometheus_client::metrics::gauge::Gauge;
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpListener;
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
+use tower::ServiceExt;
+
+/// Keeps the loop from spinning when `accept` fails, usually for lack of file descriptors.
+const ACCEPT_RETRY: Duration = Duration::from_millis(50);
+
+/// Resource limits of a server.
+#[derive(Debug, Clone, Copy)]
+pub struct Limits {
+    /// Concurrent connections. Further ones wait in the listen backlog.
+    pub connections: usize,
+    /// Time for the handshake, for a request's headers, and between requests.
+    pub header_timeout: Duration,
+    /// Size of a request's headers; at least 8 KiB.
+    pub header_bytes: usize,
+    /// Age at which a connection is drained. Nothing else disconnects a client that never reads its responses.
+    pub max_age: Option<Duration>,
+    /// Time for an in-flight request to finish when its connection is drained.
+    pub drain_timeout: Duration,
+}
+
+impl Limits {
+    /// Limits for an API with long-lived connections.
+    pub const DEFAULT: Self = Self {
+        connections: 1024,
+        header_timeout: Duration::from_secs(30),
+        header_bytes: 64 << 10,
+        max_age: None,
+        drain_timeout: Duration::from_secs(1),
+    };
+}
+
+/// Request extension: the IP address of a TCP client.
+#[derive(Debug, Clone, Copy)]
+pub struct ClientAddr(pub IpAddr);
+
+/// Request extension: closes the request's connection, even during a streaming response.
+#[derive(Debug, Clone, Default)]
+pub struct Disconnect(Arc<Notify>);
+
+impl Disconnect {
+    /// Closes the connection without draining it.
+    pub fn now(&self) {
+        self.0.notify_one();
+    }
+}
+
+/// A bidirectional byte stream.
+pub trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<S: AsyncRead + AsyncWrite + Send + Unpin> Stream for S {}
+
+/// An established connection.
+pub struct Connection {
+    /// The transport, after any TLS handshake.
+    pub stream: Box<dyn Stream>,
+    /// Values that are added to each request.
+    pub extensions: Extensions,
+    /// Lowers [`Limits::max_age`] for this connection.
+    pub max_age: Option<Duration>,
+}
+
+impl Connection {
+    /// A connection without extensions.
+    pub fn new(stream: impl Stream + 'static) -> Self {
+        Self { stream: Box::new(stream), extensions: Extensions::new(), max_age: None }
+    }
+}
+
+/// The setup of an accepted connection. It runs in the connection's task, so a slow client delays no other.
+pub type Handshake = Pin<Box<dyn Future<Output = io::Result<Connection>> + Send>>;
+
+/// A source of connections.
+pub trait Listener: Send + Sync {
+    /// Accepts a connection. Must be cancel-safe.
+    fn next_connection(&self) -> impl Future<Output = io::Result<Handshake>> + Send;
+}
+
+impl Listener for TcpListener {
+    async fn next_connection(&self) -> io::Result<Handshake> {
+        let (stream, address) = self.accept().await?;
+        Ok(Box::pin(async move {
+            stream.set_nodelay(true)?;
+            let mut connection = Connection::new(stream);
+            connection.extensions.insert(ClientAddr(address.ip().to_canonical()));
+            Ok(connection)
+        }))
+    }
+}
+
+/// An HTTP server.
+pub struct Server {
+    select_router: Box<dyn Fn(&mut Extensions) -> Router + Send + Sync>,
+    limits: Limits,
+    open_connections: Gauge,
+}
+
+impl Server {
+    /// A server with one router.
+    pub fn new(router: Router, limits: Limits) -> Self {
+        // `with_state` builds the routes once; otherwise axum builds them for each request.
+        let router: Router = router.with_state(());
+        Self::per_connection(move |_| router.clone(), limits)
+    }
+
+    /// A server that selects a router by each connection's extensions. Those that remain are added to its requests.
+    pub fn per_connection(
+        select_router: impl Fn(&mut Extensions) -> Router + Send + Sync + 'static,
+        limits: Limits,
+    ) -> Self {
+        Self { select_router: Box::new(select_router), limits, open_connections: Gauge::default() }
+    }
+
+    /// Counts open connections in `gauge`.
+    #[must_use]
+    pub fn with_connection_gauge(self, gauge: Gauge) -> Self {
+        Self { open_connections: gauge, ..self }
+    }
+
+    /// Serves until `shutdown` resolves, then drains the connections. Dropping the future closes them immediately.
+    pub async fn serve(self, listener: impl Listener, shutdown: impl Future<Output = ()>) {
+        let (server, drain) = (Arc::new(self), watch::Sender::new(()));
+        let (mut shutdown, mut connections) = (pin!(shutdown), JoinSet::new());
+        loop {
+            let accepted = tokio::select! {
+                accepted = listener.next_connection(), if connections.len() < server.limits.connections => accepted,
+                Some(_) = connections.join_next() => {
+                    server.open_connections.dec();
+                    continue;
+                }
+                () = &mut shutdown => break,
+            };
+            match accepted {
+                Ok(handshake) => Arc::clone(&server).spawn(&mut connections, handshake, drain.subscribe()),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot accept a connection");
+                    sleep(ACCEPT_RETRY).await;
+                }
+            }
+        }
+        drop((listener, drain));
+        while connections.join_next().await.is_some() {
+            server.open_connections.dec();
+        }
+    }
+
+    /// Not generic, so that hyper is instantiated once instead of in every calling crate.
+    fn spawn(self: Arc<Self>, tasks: &mut JoinSet<()>, handshake: Handshake, drain: watch::Receiver<()>) {
+        self.open_connections.inc();
+        tasks.spawn(async move {
+            if let Err(error) = self.serve_connection(handshake, drain).await {
+                tracing::debug!(%error, "connection closed with an error");
+            }
+        });
+    }
+
+    async fn serve_connection(&self, handshake: Handshake, mut drain: watch::Receiver<()>) -> io::Result<()> {
+        let limits = self.limits;
+        let Connection { stream, mut extensions, max_age } = tokio::select! {
+            connection = timeout(limits.header_timeout, handshake) => connection??,
+            _ = drain.changed() => return Ok(()),
+        };
+        let disconnect = Disconnect::default();
+        extensions.insert(disconnect.clone());
+        let router = (self.select_router)(&mut extensions);
+        let service = service_fn(move |mut request: Request<Incoming>| {
+            if !extensions.is_empty() {
+                request.extensions_mut().extend(extensions.clone());
+            }
+            router.clone().oneshot(request.map(Body::new))
+        });
+        let mut http = http1::Builder::new();
+        http.timer(TokioTimer::new())
+            .header_read_timeout(limits.header_timeout)
+            .max_buf_size(limits.header_bytes);
+        let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
+        let max_age = max_age.into_iter().chain(limits.max_age).min();
+        tokio::select! {
+            result = connection.as_mut() => return result.map_err(io::Error::other),
+            () = disconnect.0.notified() => return Ok(()),
+            () = sleep(max_age.unwrap_or_default()), if max_age.is_some() => {}
+            _ = drain.changed() => {}
+        }
+        connection.as_mut().graceful_shutdown();
+        timeout(limits.drain_timeout, connection).await?.map_err(io::Error::other)
+    }
+}
+
+/// A response with problem details (RFC 9457).
+pub fn problem_response(problem: &Problem) -> Response {
+    let status = StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+    let retry_after = problem.retry_after.map(|seconds| [(header::RETRY_AFTER, seconds)]);
+    (status, [(header::CONTENT_TYPE, PROBLEM_MEDIA_TYPE)], retry_after, Json(problem)).into_response()
+}

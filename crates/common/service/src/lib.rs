@@ -1,0 +1,14 @@
+//! Building blocks of the platform's long-running processes: HTTP serving, atomic files, process supervision,
+//! logging and metrics.
+
+pub mod clock;
+pub mod files;
+pub mod http;
+pub mod logging;
+pub mod metrics;
+pub mod ports;
+pub mod proc;
+pub mod process;
+mod sync;
+
+pub use sync::{lock, shutdown_signal};

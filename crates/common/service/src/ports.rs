@@ -1,0 +1,58 @@
+//! Reserves ports for servers that are started later, in tests and for temporary etcd members.
+//!
+//! Binding port 0 and closing the socket is racy: the kernel can reassign the port to any outgoing connection. These
+//! ports are below the ephemeral range, and an abstract Unix socket locks each against other processes.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr, TcpListener, UdpSocket};
+use std::ops::Range;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::{self, UnixDatagram};
+
+/// Linux's default ephemeral range starts at 32768.
+const PORTS: Range<u16> = 20_000..32_000;
+
+/// Reserves a port that is unused for TCP and UDP on every IPv4 address, until this process exits.
+pub fn reserve() -> io::Result<u16> {
+    // Starting at different offsets avoids the ports of a process that has just exited.
+    let offset = std::process::id() as usize * 61 % PORTS.len();
+    let mut candidates = PORTS.cycle().skip(offset).take(PORTS.len());
+    candidates
+        .find(|port| lock(*port).is_ok())
+        .ok_or_else(|| io::Error::other(format!("no free port in {PORTS:?}")))
+}
+
+fn lock(port: u16) -> io::Result<()> {
+    let lock =
+        UnixDatagram::bind_addr(&net::SocketAddr::from_abstract_name(format!("dujiang-port-{port}"))?)?;
+    TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))?;
+    UdpSocket::bind((Ipv4Addr::UNSPECIFIED, port))?;
+    // The kernel releases the name when the process exits.
+    std::mem::forget(lock);
+    Ok(())
+}
+
+/// Like [`reserve`], but panics on failure. For tests.
+pub fn free_port() -> u16 {
+    reserve().expect("reserve a port")
+}
+
+/// A [`free_port`] on 127.0.0.1.
+pub fn free_address() -> SocketAddr {
+    (Ipv4Addr::LOCALHOST, free_port()).into()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn skips_reserved_and_bound_ports() {
+        let reserved = free_address();
+        assert!(lock(reserved.port()).is_err());
+        assert_ne!(free_port(), reserved.port());
+        TcpListener::bind(reserved).unwrap();
+        let bound = TcpListener::bind("127.0.0.2:0").unwrap();
+        assert!(lock(bound.local_addr().unwrap().port()).is_err());
+    }
+}

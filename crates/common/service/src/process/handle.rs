@@ -1,0 +1,328 @@
+//! Starts, adopts and stops a process. Each has its own process group and an on-disk record, and is watched
+//! through a pidfd, which also works for processes that are not children.
+
+use std::collections::BTreeMap;
+use std::os::fd::OwnedFd;
+use std::os::unix::process::CommandExt;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+use std::time::Duration;
+use std::{fs, io};
+
+use data_encoding::HEXLOWER;
+use nix::errno::Errno;
+use nix::sys::signal::{Signal, kill, killpg};
+use nix::unistd::Pid;
+use rustix::io::Errno as RustixErrno;
+use rustix::process::{
+    PidfdFlags, Resource, Rlimit, WaitId, WaitIdOptions, getpriority_process, getrlimit, pidfd_open, prlimit,
+    setpriority_pgrp, waitid,
+};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest, Sha256};
+use tokio::io::unix::AsyncFd;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+use super::log;
+use crate::{files, proc};
+
+/// Environment variable with the path of the process record. Identifies a process whose parent died before
+/// writing the record.
+pub const ENV_RECORD: &str = "DUJIANG_RECORD";
+/// Time to exit after `SIGKILL`; exceeded only in uninterruptible sleep.
+const KILL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// CPU priority, as an increment to the parent's nice value.
+///
+/// Lease renewal needs little CPU time but low latency. Starving it causes failovers, which add more load.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Priority {
+    /// Lease path: agents, guards, control servers and etcd.
+    Critical = 0,
+    /// Request path: gateways, applications and databases.
+    Serving = 5,
+    /// Base backups and rewinds.
+    Rebuild = 10,
+    /// Metric and log collection.
+    Telemetry = 19,
+}
+
+impl Priority {
+    /// Renices a process group. A failure is only logged.
+    pub fn apply(self, group: i32) {
+        let result = getpriority_process(None)
+            .and_then(|own| setpriority_pgrp(rustix::process::Pid::from_raw(group), own + self as i32));
+        if let Err(error) = result
+            && error != RustixErrno::SRCH
+        {
+            tracing::warn!(group, %error, "cannot lower the priority of a process");
+        }
+    }
+}
+
+/// Raises the soft `RLIMIT_NOFILE`, usually 1024, to the hard limit. Each client connection takes one or two
+/// descriptors.
+fn raise_file_limit(pid: i32) {
+    let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
+    let limit = Rlimit { current: maximum, maximum };
+    if let Err(error) = prlimit(rustix::process::Pid::from_raw(pid), Resource::Nofile, limit)
+        && error != RustixErrno::SRCH
+    {
+        tracing::warn!(pid, %error, "cannot raise the limit of open files of a process");
+    }
+}
+
+/// What to run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Spec {
+    /// For logs and reports.
+    pub name: String,
+    /// The program.
+    pub program: PathBuf,
+    /// Arguments. They are visible to all users and must not contain secrets.
+    pub args: Vec<String>,
+    /// Added to the environment it inherits.
+    pub env: BTreeMap<String, String>,
+    /// Working directory.
+    pub dir: PathBuf,
+    /// Where its standard output and error go, appended.
+    pub log: PathBuf,
+    /// Where the process record is kept.
+    pub record: PathBuf,
+    /// Readiness probe URL. Without one, a running process is ready.
+    pub ready: Option<String>,
+    /// CPU priority.
+    pub priority: Priority,
+}
+
+impl Spec {
+    /// A hash of the spec, for detecting an outdated process.
+    pub fn fingerprint(&self) -> String {
+        let json = serde_json::to_vec(self).unwrap_or_default();
+        HEXLOWER.encode(&Sha256::digest(&json)[..16])
+    }
+}
+
+/// The on-disk record of a started process.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Record {
+    /// The name from the spec.
+    pub name: String,
+    /// Process id, also that of its process group.
+    pub pid: i32,
+    /// When it started, in clock ticks since boot.
+    pub start_ticks: u64,
+    /// [`Spec::fingerprint`] it was started with.
+    pub fingerprint: String,
+}
+
+/// How a process ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Exit {
+    /// Exit status. `None` after a signal, and for adopted processes.
+    pub status: Option<i32>,
+    /// Terminating signal. `None` for adopted processes.
+    pub signal: Option<i32>,
+}
+
+impl std::fmt::Display for Exit {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match (self.status, self.signal) {
+            (Some(status), _) => write!(f, "exited with status {status}"),
+            (_, Some(signal)) => write!(f, "killed by signal {signal}"),
+            _ => f.write_str("exited"),
+        }
+    }
+}
+
+/// Why a process cannot be started, found or stopped.
+#[derive(Debug, thiserror::Error)]
+#[error("{name}: cannot {operation}")]
+pub struct ProcessError {
+    /// The process name.
+    pub name: String,
+    /// The attempted operation.
+    pub operation: String,
+    /// The cause.
+    #[source]
+    pub source: io::Error,
+}
+
+/// Handle of a process. Dropping it does not stop the process.
+#[derive(Debug, Clone)]
+pub struct Process {
+    record: Record,
+    exit: watch::Receiver<Option<Exit>>,
+}
+
+impl Process {
+    /// Starts and records a process. Any earlier process with the same record must have been stopped.
+    pub fn start(spec: &Spec) -> Result<Self, ProcessError> {
+        let fail = |operation: String| {
+            let name = spec.name.clone();
+            move |source: io::Error| ProcessError { name, operation, source }
+        };
+        for dir in [files::parent(&spec.log), files::parent(&spec.record)] {
+            fs::create_dir_all(dir).map_err(fail(format!("create {}", dir.display())))?;
+        }
+        let log = log::open(&spec.log).map_err(fail(format!("open {}", spec.log.display())))?;
+        let stderr = log.try_clone().map_err(fail("share the log".to_owned()))?;
+        let mut command = Command::new(&spec.program);
+        command.args(&spec.args).envs(&spec.env).env(ENV_RECORD, &spec.record).current_dir(&spec.dir);
+        command.stdin(Stdio::null()).stdout(log).stderr(stderr).process_group(0);
+        let child = command.spawn().map_err(fail(format!("start {}", spec.program.display())))?;
+        let pid = i32::try_from(child.id()).unwrap_or_default();
+        spec.priority.apply(pid);
+        raise_file_limit(pid);
+        let watched = Self::watch(Record {
+            name: spec.name.clone(),
+            pid,
+            // An unreaped child has a `/proc` entry even after it exits.
+            start_ticks: proc::stat(pid).map(|stat| stat.start_ticks).unwrap_or_default(),
+            fingerprint: spec.fingerprint(),
+        });
+        let process = watched.map_err(fail("watch it".to_owned()))?;
+        if let Err(error) = files::write_json(&spec.record, &process.record) {
+            // An unrecorded process could not be adopted, and would block its successor's ports.
+            let _ = process.kill_group();
+            return Err(fail("write its record".to_owned())(error));
+        }
+        Ok(process)
+    }
+
+    /// Returns the recorded process if it still runs. Kills a process that was started but never recorded,
+    /// because its spec is unknown.
+    pub fn adopt(record: &Path) -> io::Result<Option<Self>> {
+        if let Some(recorded) = files::read_json::<Record>(record)? {
+            let alive =
+                proc::stat(recorded.pid).is_ok_and(|s| s.is_alive() && s.start_ticks == recorded.start_ticks);
+            if alive {
+                return Self::watch(recorded).map(Some);
+            }
+            files::remove_file(record)?;
+        }
+        let marker = format!("{ENV_RECORD}={}", record.display());
+        for pid in proc::pids()? {
+            let is_group_leader = proc::stat(pid).is_ok_and(|stat| stat.is_alive() && stat.group == pid);
+            if is_group_leader && proc::has_env(pid, &marker) {
+                tracing::warn!(pid, record = %record.display(), "killing a process that was started but not recorded");
+                let _ = killpg(Pid::from_raw(pid), Signal::SIGKILL);
+            }
+        }
+        Ok(None)
+    }
+
+    fn watch(record: Record) -> io::Result<Self> {
+        let pid = rustix::process::Pid::from_raw(record.pid).ok_or(io::ErrorKind::InvalidData)?;
+        let (sender, exit) = watch::channel(None);
+        match pidfd_open(pid, PidfdFlags::NONBLOCK) {
+            Ok(fd) => {
+                #[expect(
+                    deprecated,
+                    reason = "the replacement is unsafe, and OwnedFd already meets its requirement"
+                )]
+                let fd = AsyncFd::new(fd)?;
+                tokio::spawn(async move {
+                    let exit = wait_for(&fd).await;
+                    sender.send_replace(Some(exit));
+                });
+            }
+            Err(RustixErrno::SRCH) => {
+                sender.send_replace(Some(Exit { status: None, signal: None }));
+            }
+            Err(error) => return Err(error.into()),
+        }
+        Ok(Self { record, exit })
+    }
+
+    /// Process id.
+    pub fn pid(&self) -> i32 {
+        self.record.pid
+    }
+
+    /// Fingerprint of the specification it was started with.
+    pub fn fingerprint(&self) -> &str {
+        &self.record.fingerprint
+    }
+
+    /// The exit, if the process has exited.
+    pub fn exited(&self) -> Option<Exit> {
+        *self.exit.borrow()
+    }
+
+    /// Waits for the process to exit.
+    pub async fn wait(&self) -> Exit {
+        let mut exit = self.exit.clone();
+        let status = exit.wait_for(Option::is_some).await.ok().and_then(|exit| *exit);
+        match status {
+            Some(exit) => exit,
+            // The runtime is shutting down.
+            None => std::future::pending().await,
+        }
+    }
+
+    /// Signals the process but not its group. Does nothing after its exit.
+    pub fn signal(&self, signal: Signal) -> io::Result<()> {
+        let same = proc::stat(self.record.pid).is_ok_and(|stat| stat.start_ticks == self.record.start_ticks);
+        if self.exited().is_some() || !same {
+            return Ok(());
+        }
+        match kill(Pid::from_raw(self.record.pid), signal) {
+            Ok(()) | Err(Errno::ESRCH) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+
+    /// Sends `SIGTERM`, waits up to `grace`, then kills the process group.
+    pub async fn stop(&self, grace: Duration) -> Result<Exit, ProcessError> {
+        let fail = |operation: &str, source| ProcessError {
+            name: self.record.name.clone(),
+            operation: operation.to_owned(),
+            source,
+        };
+        self.signal(Signal::SIGTERM).map_err(|e| fail("send SIGTERM", e))?;
+        let result = timeout(grace, self.wait()).await;
+        // Children are killed even after a graceful exit.
+        self.kill_group().map_err(|e| fail("kill its group", e))?;
+        match result {
+            Ok(exit) => Ok(exit),
+            Err(_) => timeout(KILL_TIMEOUT, self.wait())
+                .await
+                .map_err(|_| fail("kill it", io::Error::from(io::ErrorKind::TimedOut))),
+        }
+    }
+
+    /// Kills the process group unless its ID was reused, which is only possible after all members have
+    /// exited.
+    fn kill_group(&self) -> io::Result<()> {
+        let reused =
+            proc::stat(self.record.pid).is_ok_and(|stat| stat.start_ticks != self.record.start_ticks);
+        if reused {
+            return Ok(());
+        }
+        match killpg(Pid::from_raw(self.record.pid), Signal::SIGKILL) {
+            Ok(()) | Err(Errno::ESRCH | Errno::EPERM) => Ok(()),
+            Err(error) => Err(error.into()),
+        }
+    }
+}
+
+async fn wait_for(fd: &AsyncFd<OwnedFd>) -> Exit {
+    loop {
+        let Ok(mut ready) = fd.readable().await else {
+            // The runtime shuts down.
+            std::future::pending::<()>().await;
+            continue;
+        };
+        let options = WaitIdOptions::EXITED | WaitIdOptions::NOHANG;
+        match waitid(WaitId::PidFd(std::os::fd::AsFd::as_fd(fd.get_ref())), options) {
+            Ok(Some(status)) => {
+                return Exit { status: status.exit_status(), signal: status.terminating_signal() };
+            }
+            Ok(None) => ready.clear_ready(),
+            // Only the parent can read the exit status.
+            Err(_) => return Exit { status: None, signal: None },
+        }
+    }
+}

@@ -1,0 +1,9 @@
+//! Child processes that outlive their parent and are adopted by its successor.
+
+mod handle;
+mod log;
+mod supervisor;
+
+pub use handle::{ENV_RECORD, Exit, Priority, Process, ProcessError, Record, Spec};
+pub use log::rotate;
+pub use supervisor::{ProcessSupervisor, Status};

@@ -1,0 +1,8 @@
+//! Integration tests with real processes and sockets.
+
+#![allow(clippy::unwrap_used, reason = "test helpers fail by panicking")]
+
+mod http;
+mod process;
+mod supervision;
+mod support;

@@ -1,0 +1,156 @@
+//! Timeouts and retries for etcd requests.
+
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep, timeout_at};
+use tracing::debug;
+
+use crate::Error;
+
+/// Timeout of a request including retries. It outlasts an etcd election (one to two seconds).
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+/// Timeout of compaction and defragmentation, which can take twenty seconds on a full, busy member.
+pub(super) const MAINTENANCE_TIMEOUT: Duration = Duration::from_secs(60);
+/// Pause between two attempts.
+const RETRY_PAUSE: Duration = Duration::from_millis(50);
+
+/// gRPC status codes.
+const INVALID_ARGUMENT: i32 = 3;
+const NOT_FOUND: i32 = 5;
+const PERMISSION_DENIED: i32 = 7;
+const RESOURCE_EXHAUSTED: i32 = 8;
+const FAILED_PRECONDITION: i32 = 9;
+const OUT_OF_RANGE: i32 = 11;
+const UNAUTHENTICATED: i32 = 16;
+
+/// The retry policy of a request.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Retry {
+    /// The request is idempotent.
+    Always,
+    /// Only if it is certain that nothing was sent.
+    IfNotSent,
+}
+
+/// Why a call failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum Failure {
+    /// A server or transport error.
+    #[error("etcd: {error}")]
+    Etcd { action: &'static str, error: etcd_client::Error },
+    /// A timeout.
+    #[error("no response within {} s", limit.as_secs())]
+    TimedOut { action: &'static str, limit: Duration },
+}
+
+impl From<Failure> for Error {
+    fn from(failure: Failure) -> Self {
+        match failure {
+            Failure::Etcd { action, error } => Error::unavailable(action, error),
+            Failure::TimedOut { action, .. } => Error::unavailable(action, failure),
+        }
+    }
+}
+
+/// Calls `attempt` with a clone of `input` until it succeeds, may not be retried or times out.
+pub(super) async fn call<G: Clone, T, F>(
+    action: &'static str,
+    retry: Retry,
+    input: G,
+    attempt: impl Fn(G) -> F,
+) -> Result<T, Failure>
+where
+    F: Future<Output = Result<T, etcd_client::Error>>,
+{
+    call_within(CALL_TIMEOUT, action, retry, input, attempt).await
+}
+
+/// Like [`call`] with a longer timeout. Retries still stop after [`CALL_TIMEOUT`].
+pub(super) async fn call_within<G: Clone, T, F>(
+    limit: Duration,
+    action: &'static str,
+    retry: Retry,
+    input: G,
+    attempt: impl Fn(G) -> F,
+) -> Result<T, Failure>
+where
+    F: Future<Output = Result<T, etcd_client::Error>>,
+{
+    let started = Instant::now();
+    loop {
+        let Ok(outcome) = timeout_at(started + limit, attempt(input.clone())).await else {
+            return Err(Failure::TimedOut { action, limit });
+        };
+        match outcome {
+            Ok(response) => return Ok(response),
+            Err(error) if may_retry(retry, &error) && started.elapsed() + RETRY_PAUSE < CALL_TIMEOUT => {
+                debug!(action, error = %error, "etcd request failed; retrying");
+                sleep(RETRY_PAUSE).await;
+            }
+            Err(error) => return Err(Failure::Etcd { action, error }),
+        }
+    }
+}
+
+fn may_retry(retry: Retry, error: &etcd_client::Error) -> bool {
+    match retry {
+        Retry::Always => !is_final(error),
+        Retry::IfNotSent => was_not_sent(error),
+    }
+}
+
+/// True if the error is permanent.
+fn is_final(error: &etcd_client::Error) -> bool {
+    match error {
+        etcd_client::Error::GRpcStatus(status) => matches!(
+            status.code() as i32,
+            INVALID_ARGUMENT
+                | NOT_FOUND
+                | PERMISSION_DENIED
+                | RESOURCE_EXHAUSTED
+                | FAILED_PRECONDITION
+                | OUT_OF_RANGE
+                | UNAUTHENTICATED
+        ),
+        etcd_client::Error::TransportError(_) | etcd_client::Error::IoError(_) => false,
+        _ => true,
+    }
+}
+
+/// True if there was no connection to send the request over.
+fn was_not_sent(error: &etcd_client::Error) -> bool {
+    let etcd_client::Error::GRpcStatus(status) = error else { return false };
+    let mut cause = std::error::Error::source(status);
+    while let Some(error) = cause {
+        if error.is::<tonic::ConnectError>() {
+            return true;
+        }
+        cause = error.source();
+    }
+    false
+}
+
+/// True if the requested revision was compacted.
+pub(super) fn is_compacted(failure: &Failure) -> bool {
+    has_status(failure, OUT_OF_RANGE, "compacted")
+}
+
+/// True if the requested revision is in the future.
+pub(super) fn is_future(failure: &Failure) -> bool {
+    has_status(failure, OUT_OF_RANGE, "future")
+}
+
+/// True if the lease does not exist. A missing key is not an error.
+pub(super) fn is_not_found(failure: &Failure) -> bool {
+    has_status(failure, NOT_FOUND, "lease")
+}
+
+/// True if a response exceeded the message size limit.
+pub(super) fn is_too_large(error: &etcd_client::Error) -> bool {
+    matches!(error, etcd_client::Error::GRpcStatus(status) if status.code() as i32 == OUT_OF_RANGE)
+}
+
+fn has_status(failure: &Failure, code: i32, word: &str) -> bool {
+    let Failure::Etcd { error: etcd_client::Error::GRpcStatus(status), .. } = failure else { return false };
+    status.code() as i32 == code && status.message().contains(word)
+}

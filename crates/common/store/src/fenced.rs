@@ -1,0 +1,63 @@
+//! Makes every write conditional on a fencing token, so that a deposed leader cannot write.
+
+use std::fmt;
+use std::sync::Arc;
+
+use async_trait::async_trait;
+
+use crate::{Check, Error, Layered, Result, Store, StoreLayer, Txn, TxnOutcome};
+
+/// A writer's permission to write.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum FencingToken {
+    /// There is no other writer.
+    Exclusive,
+    /// Valid while the check holds; a successor changes its key.
+    Conditional(Check),
+    /// Not permitted.
+    Lost,
+}
+
+/// Fails writes with [`Error::Fenced`] unless the token is valid. Reads are unaffected.
+pub struct Fenced {
+    store: Arc<dyn Store>,
+    token: Box<dyn Fn() -> FencingToken + Send + Sync>,
+}
+
+impl Fenced {
+    /// Wraps `store`. `token` is called before each write.
+    pub fn new(
+        store: Arc<dyn Store>,
+        token: impl Fn() -> FencingToken + Send + Sync + 'static,
+    ) -> Layered<Self> {
+        Layered(Self { store, token: Box::new(token) })
+    }
+}
+
+impl fmt::Debug for Fenced {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Fenced").field(&self.store).finish()
+    }
+}
+
+#[async_trait]
+impl StoreLayer for Fenced {
+    fn inner(&self) -> &dyn Store {
+        &*self.store
+    }
+
+    async fn intercept(&self, mut txn: Txn) -> Result<TxnOutcome> {
+        let fence = match (self.token)() {
+            FencingToken::Exclusive => return self.store.transact(txn).await,
+            FencingToken::Conditional(check) => check,
+            FencingToken::Lost => return Err(Error::Fenced),
+        };
+        let key = fence.key.clone();
+        // A conflict names the first failed check, so the fence goes first.
+        txn.checks.insert(0, fence);
+        match self.store.transact(txn).await? {
+            TxnOutcome::Conflict { key: failed, .. } if failed == key => Err(Error::Fenced),
+            outcome => Ok(outcome),
+        }
+    }
+}

@@ -1,0 +1,73 @@
+//! Store middleware: intercepts transactions and delegates every other request.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dujiang_api::Revision;
+
+use crate::{Entry, LeaseId, Listing, Result, Size, Store, Txn, TxnOutcome, Watch};
+
+/// Intercepts the transactions of a store. Wrap it in [`Layered`] to use it as one.
+#[async_trait]
+pub trait StoreLayer: Send + Sync + std::fmt::Debug {
+    /// The wrapped store.
+    fn inner(&self) -> &dyn Store;
+
+    /// Executes a transaction in place of [`Store::transact`].
+    async fn intercept(&self, txn: Txn) -> Result<TxnOutcome>;
+}
+
+/// A [`StoreLayer`] as a [`Store`].
+#[derive(Debug)]
+pub struct Layered<L>(pub L);
+
+#[async_trait]
+impl<L: StoreLayer> Store for Layered<L> {
+    async fn transact(&self, txn: Txn) -> Result<TxnOutcome> {
+        self.0.intercept(txn).await
+    }
+
+    fn is_shared(&self) -> bool {
+        self.0.inner().is_shared()
+    }
+
+    async fn get(&self, key: &str) -> Result<Option<Entry>> {
+        self.0.inner().get(key).await
+    }
+
+    async fn list(&self, prefix: &str) -> Result<Listing> {
+        self.0.inner().list(prefix).await
+    }
+
+    async fn watch(&self, prefix: &str, after: Revision) -> Result<Watch> {
+        self.0.inner().watch(prefix, after).await
+    }
+
+    async fn grant(&self, ttl: Duration) -> Result<LeaseId> {
+        self.0.inner().grant(ttl).await
+    }
+
+    async fn keep_alive(&self, lease: LeaseId) -> Result<()> {
+        self.0.inner().keep_alive(lease).await
+    }
+
+    async fn revoke(&self, lease: LeaseId) -> Result<()> {
+        self.0.inner().revoke(lease).await
+    }
+
+    async fn revision(&self) -> Result<Revision> {
+        self.0.inner().revision().await
+    }
+
+    async fn size(&self) -> Result<Size> {
+        self.0.inner().size().await
+    }
+
+    async fn reclaim(&self) -> Result<()> {
+        self.0.inner().reclaim().await
+    }
+
+    async fn compact(&self, revision: Revision) -> Result<()> {
+        self.0.inner().compact(revision).await
+    }
+}

@@ -1,0 +1,192 @@
+//! The store's data model: entries, events and transactions.
+
+use std::fmt;
+
+use bytes::Bytes;
+use dujiang_api::Revision;
+
+/// A lease. Its keys are deleted when it expires.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub struct LeaseId(pub u64);
+
+impl fmt::Display for LeaseId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", self.0)
+    }
+}
+
+/// A key with its value.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Entry {
+    /// The key.
+    pub key: String,
+    /// The value.
+    pub value: Bytes,
+    /// Revision of the write that set the value.
+    pub revision: Revision,
+    /// Revision at which the key was last created.
+    pub created: Revision,
+    /// The lease the key is bound to.
+    pub lease: Option<LeaseId>,
+}
+
+/// All entries under a prefix at one revision.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Listing {
+    /// The entries, ascending by key.
+    pub entries: Vec<Entry>,
+    /// The snapshot's revision. A watch from it misses no event.
+    pub revision: Revision,
+}
+
+/// One change of one key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Event {
+    /// The key was set.
+    Put(Entry),
+    /// The key was deleted, or its lease ended.
+    Delete {
+        /// The key.
+        key: String,
+    },
+}
+
+impl Event {
+    /// The key that changed.
+    pub fn key(&self) -> &str {
+        match self {
+            Self::Put(entry) => &entry.key,
+            Self::Delete { key } => key,
+        }
+    }
+}
+
+/// A precondition of a transaction.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Check {
+    /// The key.
+    pub key: String,
+    /// The revision its entry must have; 0: the key must not exist.
+    pub revision: Revision,
+}
+
+/// One write of a transaction.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Write {
+    /// Sets the key.
+    Put {
+        /// The key.
+        key: String,
+        /// The value.
+        value: Bytes,
+        /// The lease the key is bound to from now on; `None` unbinds it.
+        lease: Option<LeaseId>,
+    },
+    /// Sets the key, without a lease, if it exists with a bytewise lower value. The maximum wins regardless
+    /// of arrival order.
+    Raise {
+        /// The key.
+        key: String,
+        /// The value.
+        value: Bytes,
+    },
+    /// Deletes the key. If it does not exist nothing happens.
+    Delete {
+        /// The key.
+        key: String,
+    },
+}
+
+impl Write {
+    /// The key written.
+    pub fn key(&self) -> &str {
+        match self {
+            Self::Put { key, .. } | Self::Raise { key, .. } | Self::Delete { key } => key,
+        }
+    }
+}
+
+/// An atomic set of checks and writes. All writes get the same revision.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Txn {
+    /// All of them must hold.
+    pub checks: Vec<Check>,
+    /// Applied if all checks hold. Keys must be distinct and use at most one lease.
+    pub writes: Vec<Write>,
+}
+
+impl Txn {
+    /// An empty transaction.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Requires the key to have `revision`, or not to exist if it is 0.
+    #[must_use]
+    pub fn check(mut self, key: impl Into<String>, revision: Revision) -> Self {
+        self.checks.push(Check { key: key.into(), revision });
+        self
+    }
+
+    /// Adds a put.
+    #[must_use]
+    pub fn put(mut self, key: impl Into<String>, value: impl Into<Bytes>) -> Self {
+        self.writes.push(Write::Put { key: key.into(), value: value.into(), lease: None });
+        self
+    }
+
+    /// Adds a put bound to `lease`. A transaction can use only one lease.
+    #[must_use]
+    pub fn put_leased(mut self, key: impl Into<String>, value: impl Into<Bytes>, lease: LeaseId) -> Self {
+        self.writes.push(Write::Put { key: key.into(), value: value.into(), lease: Some(lease) });
+        self
+    }
+
+    /// Adds a [`Write::Raise`].
+    #[must_use]
+    pub fn raise(mut self, key: impl Into<String>, value: impl Into<Bytes>) -> Self {
+        self.writes.push(Write::Raise { key: key.into(), value: value.into() });
+        self
+    }
+
+    /// Adds a delete.
+    #[must_use]
+    pub fn delete(mut self, key: impl Into<String>) -> Self {
+        self.writes.push(Write::Delete { key: key.into() });
+        self
+    }
+
+    /// The lease its writes bind keys to, if they do.
+    pub fn lease(&self) -> Option<LeaseId> {
+        self.writes.iter().find_map(|write| match write {
+            Write::Put { lease, .. } => *lease,
+            Write::Raise { .. } | Write::Delete { .. } => None,
+        })
+    }
+}
+
+/// How a transaction ended.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[must_use = "a conflict means that nothing was written"]
+pub enum TxnOutcome {
+    /// Everything was written and is durable. The revision of the writes; if nothing had to change (no writes, or
+    /// only deletes of keys that do not exist) the store's current revision.
+    Committed(Revision),
+    /// Nothing was written.
+    Conflict {
+        /// The key of the first check that did not hold.
+        key: String,
+        /// The key's current entry.
+        current: Option<Entry>,
+    },
+}
+
+impl TxnOutcome {
+    /// The revision, if it was committed.
+    pub fn committed(&self) -> Option<Revision> {
+        match self {
+            Self::Committed(revision) => Some(*revision),
+            Self::Conflict { .. } => None,
+        }
+    }
+}

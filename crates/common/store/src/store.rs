@@ -1,0 +1,81 @@
+//! The [`Store`] trait and its consistency guarantees.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use bytes::Bytes;
+use dujiang_api::Revision;
+
+use crate::{Entry, LeaseId, Listing, Result, Txn, TxnOutcome, Watch};
+
+/// Disk usage of a store.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Size {
+    /// File size; for etcd, that of the queried member.
+    pub bytes: u64,
+    /// The quota above which etcd accepts only deletions. Not enforced for redb.
+    pub quota_bytes: u64,
+    /// Active etcd alarms, such as `NOSPACE`, which block writes.
+    pub alarms: Vec<String>,
+}
+
+/// A revisioned key-value store.
+///
+/// Every write raises the revision, possibly with gaps. Revisions start at 1 or higher, so 0 means "does not
+/// exist". Reads are linearizable and acknowledged writes are durable. Requests are subject to
+/// [`crate::limits`].
+#[async_trait]
+pub trait Store: Send + Sync + std::fmt::Debug {
+    /// The entry under the key, if there is one.
+    async fn get(&self, key: &str) -> Result<Option<Entry>>;
+
+    /// All entries whose key begins with the prefix, as of one revision. The empty prefix means all.
+    async fn list(&self, prefix: &str) -> Result<Listing>;
+
+    /// Executes a transaction atomically. After [`crate::Error::Unavailable`] or [`crate::Error::Closed`] the
+    /// outcome is unknown.
+    async fn transact(&self, txn: Txn) -> Result<TxnOutcome>;
+
+    /// All changes under the prefix with a revision above `after`: in order of revisions, none missing, none
+    /// twice, the changes of one revision together. Ends only by an error, see [`Watch::next`].
+    ///
+    /// [`crate::Error::Compacted`] comes from here or from the first [`Watch::next`].
+    async fn watch(&self, prefix: &str, after: Revision) -> Result<Watch>;
+
+    /// Creates a lease. The TTL is rounded up to whole seconds and to at least
+    /// [`crate::limits::LEASE_TTL_MIN`]; a lease may expire late but never early.
+    async fn grant(&self, ttl: Duration) -> Result<LeaseId>;
+
+    /// Restarts the lease's TTL. Fails with [`crate::Error::LeaseNotFound`] once it has expired.
+    async fn keep_alive(&self, lease: LeaseId) -> Result<()>;
+
+    /// Ends the lease: its keys are deleted, all in one revision. [`crate::Error::LeaseNotFound`] once it has
+    /// expired.
+    async fn revoke(&self, lease: LeaseId) -> Result<()>;
+
+    /// True if other processes may write to it, too.
+    fn is_shared(&self) -> bool;
+
+    /// The current revision.
+    async fn revision(&self) -> Result<Revision>;
+
+    /// Discards the history up to and including `revision`. Idempotent; a future revision is invalid.
+    async fn compact(&self, revision: Revision) -> Result<()>;
+
+    /// Disk usage and quota.
+    async fn size(&self) -> Result<Size>;
+
+    /// Defragments all members after [`Store::compact`] and disarms `NOSPACE` alarms. A member left full
+    /// would raise the alarm again.
+    async fn reclaim(&self) -> Result<()>;
+
+    /// Sets the key if its entry has the expected revision (0: if it does not exist).
+    async fn compare_and_set(&self, key: &str, expected: Revision, value: Bytes) -> Result<TxnOutcome> {
+        self.transact(Txn::new().check(key, expected).put(key, value)).await
+    }
+
+    /// Deletes the key if its entry has the expected revision.
+    async fn delete_if(&self, key: &str, expected: Revision) -> Result<TxnOutcome> {
+        self.transact(Txn::new().check(key, expected).delete(key)).await
+    }
+}

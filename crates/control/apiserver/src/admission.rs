@@ -1,0 +1,170 @@
+//! The admission chain that every resource write passes through before it commits.
+//!
+//! After `filters` has authenticated the caller and authorized access to the stored resource, the steps are: default,
+//! authorize the result, validate, the steps of extensions, approval.
+
+use std::sync::Arc;
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::unit::{Unit, UnitSpec};
+use dujiang_api::validation::join;
+use dujiang_api::{Code, Document, DynKind, Kind};
+use dujiang_unit::controller::mark_stale;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use crate::authz::{AuthzRequest, AuthzResource};
+use crate::cache::RESTORE_KEY;
+use crate::caller::Caller;
+use crate::deletion;
+use crate::error::{ApiError, ApiResult};
+use crate::state::App;
+
+/// A write under admission.
+#[derive(Debug)]
+pub struct AdmissionRequest<'a> {
+    /// The sender.
+    pub caller: &'a Caller,
+    /// The resource's kind.
+    pub kind: &'a DynKind,
+    /// The resource's name.
+    pub name: &'a str,
+    /// The stored resource; `None` for a creation.
+    pub old: Option<Document>,
+    /// The resource to store; `None` for a deletion.
+    pub new: Option<Document>,
+    /// The body of a `PUT`, from which the first step builds `new`.
+    pub(crate) input: Option<&'a Value>,
+    pub(crate) needs_approval: bool,
+}
+
+/// One step of the chain. It also runs for dry runs and retries, so it must have no side effects.
+#[async_trait]
+pub trait AdmissionStep: Send + Sync {
+    /// Accepts the request, or rejects it with an error.
+    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()>;
+}
+
+/// The steps in order.
+#[derive(Clone)]
+pub(crate) struct Chain(Arc<[Box<dyn AdmissionStep>]>);
+
+impl Chain {
+    pub(crate) fn new(extensions: Vec<Box<dyn AdmissionStep>>) -> Self {
+        let mut steps: Vec<Box<dyn AdmissionStep>> =
+            vec![Box::new(Defaulting), Box::new(Authorization), Box::new(Validation)];
+        steps.extend(extensions);
+        steps.push(Box::new(Approval));
+        Self(steps.into())
+    }
+}
+
+/// Runs all steps. The caller holds the write lock until it has committed.
+pub(crate) async fn admit(app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+    for step in &*app.extension::<Chain>().0 {
+        step.admit(app, request).await?;
+    }
+    Ok(())
+}
+
+/// Admits a resource that a handler has built and authorized, such as an operation.
+pub async fn admit_created(app: &App, caller: &Caller, document: Document) -> ApiResult<()> {
+    let kind = app
+        .kinds
+        .find(&document.kind)
+        .ok_or_else(|| ApiError::new(Code::Internal, "the kind is not registered"))?;
+    let (name, new) = (&document.metadata.name.clone(), Some(document));
+    admit(
+        app,
+        &mut AdmissionRequest { caller, kind, name, old: None, new, input: None, needs_approval: false },
+    )
+    .await
+}
+
+/// Decodes the input and fills in defaults, metadata and the initial status.
+struct Defaulting;
+
+#[async_trait]
+impl AdmissionStep for Defaulting {
+    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+        let (Some(input), now) = (request.input, Timestamp::now()) else { return Ok(()) };
+        let mut new = request
+            .kind
+            .decode(request.name, input, request.old.as_ref(), now)
+            .map_err(|error| vec![error])?;
+        if request.old.is_none() {
+            new.metadata.uid = Uuid::new_v4().to_string();
+            // After a restore, a new unit may already have databases, so its epoch must come from the agents.
+            if new.kind == UnitSpec::KIND && app.store().get(RESTORE_KEY).await?.is_some() {
+                let unit: Unit = new.typed().map_err(ApiError::internal)?;
+                let reason = "the unit was created in a restored store and may already have data".to_owned();
+                new.status = json!(mark_stale(&unit.spec, &unit.status, reason, now));
+            }
+        }
+        request.new = Some(new);
+        Ok(())
+    }
+}
+
+/// Authorizes the resource as it will be stored, so that a write cannot move it out of the caller's scope.
+struct Authorization;
+
+#[async_trait]
+impl AdmissionStep for Authorization {
+    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+        let AdmissionRequest { caller, kind, name, ref old, new: Some(ref new), input: Some(_), .. } =
+            *request
+        else {
+            return Ok(());
+        };
+        let (action, name) = (Action::ResourcesWrite, name.to_owned());
+        let authz = AuthzRequest { caller: caller.clone(), action, kind: kind.info.plural.clone(), name };
+        authz.authorize(app, AuthzResource::of(kind, new)).await?;
+        let is_changed =
+            |field: &&&str| new.spec.get(field) != old.as_ref().and_then(|old| old.spec.get(field));
+        let changed =
+            join(kind.privileged_fields.iter().filter(is_changed).map(|field| format!("spec.{field}")));
+        if changed.is_empty() || caller.has_certificate() {
+            return Ok(());
+        }
+        let detail = format!(
+            "changing {changed} requires an operator certificate; use one, or edit the platform manifest"
+        );
+        Err(ApiError::new(Code::Forbidden, detail))
+    }
+}
+
+/// Runs the kind's validation against the related resources.
+struct Validation;
+
+#[async_trait]
+impl AdmissionStep for Validation {
+    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+        let AdmissionRequest { kind, name, old, new, .. } = &*request;
+        if let Some(new) = new {
+            let mut others = app.resource_set(kind.related).await?;
+            others.remove(&kind.info.kind, name);
+            app.kinds.validate(kind, new, old.as_ref(), &others)?;
+        }
+        match old {
+            Some(old) if new.as_ref().is_none_or(deletion::is_complete) => {
+                deletion::validate(app, kind, old).await
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Requires four-eyes approval for a deletion.
+struct Approval;
+
+#[async_trait]
+impl AdmissionStep for Approval {
+    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+        request.needs_approval = request.new.is_none()
+            && crate::user_changes::approval_required(app, &request.caller.name).await?;
+        Ok(())
+    }
+}

@@ -1,0 +1,308 @@
+//! The hash-chained audit log in the store.
+//!
+//! Handlers do not write entries. Within an [`AuditContext`], the store adds the entry to each transaction,
+//! so a change and its entry commit together or not at all.
+
+use std::collections::BTreeMap;
+use std::future::Future;
+use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, MutexGuard};
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_access::audit::{AWAITING, AuditEvent, AuthMethod, DONE, Entry, Head, difference};
+use dujiang_access::quota::{AuditQuota, quota_key};
+use dujiang_api::Code;
+use dujiang_service::lock;
+use dujiang_store::{Error, Result, Store, StoreLayer, Txn, TxnOutcome, Write};
+use jiff::Timestamp;
+use serde_json::{Map, Value};
+use tokio::sync::Mutex;
+
+use crate::codec::{self};
+use crate::error::{ApiError, ApiResult};
+
+/// Key prefix of the entries.
+const PREFIX: &str = "audit/";
+/// Width of the zero-padded sequence number in a key.
+const DIGITS: usize = 12;
+/// Number of entries that are read with one prefix listing.
+const BLOCK: u64 = 1_000;
+/// Digits of a block's number.
+const BLOCK_DIGITS: usize = DIGITS - 3;
+/// Key of the chain's head.
+const HEAD_KEY: &str = "audit-head";
+/// Number of entries retained, of about 500 bytes each. `dujiang audit export` archives them, and per-user
+/// quotas prevent flooding.
+pub(crate) const RETAINED_MAX: u64 = 10_000;
+/// Attempts to append while other servers also do.
+const ATTEMPTS: usize = 16;
+
+tokio::task_local! {
+    static CONTEXT: Arc<AuditContext>;
+}
+
+/// Appends entries by compare-and-set on the head, so followers may write too.
+#[derive(Debug)]
+pub(crate) struct AuditLog {
+    /// The store without the leader fence.
+    store: Arc<dyn Store>,
+    /// Serializes this server's appends to avoid conflicts.
+    append_lock: Mutex<()>,
+    /// Audit quota by user.
+    quotas: std::sync::Mutex<BTreeMap<String, AuditQuota>>,
+}
+
+impl AuditLog {
+    pub(crate) fn new(store: Arc<dyn Store>) -> Self {
+        Self { store, append_lock: Mutex::default(), quotas: std::sync::Mutex::default() }
+    }
+
+    fn quotas(&self) -> MutexGuard<'_, BTreeMap<String, AuditQuota>> {
+        lock(&self.quotas)
+    }
+
+    /// Reserves quota for a change. Certificate holders are exempt, because they apply changes in bulk.
+    pub(crate) fn reserve(&self, event: &AuditEvent) -> ApiResult<()> {
+        if event.via == AuthMethod::Certificate {
+            return Ok(());
+        }
+        let acquired = self.quotas().entry(quota_key(event).to_owned()).or_default().try_acquire(event.at);
+        acquired.map_err(|wait| {
+            let seconds = u32::try_from(wait.as_secs() + 1).unwrap_or(u32::MAX);
+            ApiError::retry_after(seconds, Code::TooManyRequests, "audit quota exceeded; retry later")
+        })
+    }
+
+    /// Returns the quota of a request that changed nothing.
+    pub(crate) fn refund(&self, event: &AuditEvent) {
+        if event.via != AuthMethod::Certificate {
+            self.quotas().entry(quota_key(event).to_owned()).or_default().refund();
+        }
+    }
+
+    /// Returns whether a denial gets its own entry. Otherwise [`Self::flush_summaries`] reports it.
+    pub(crate) fn record_denial(&self, event: &AuditEvent) -> bool {
+        self.quotas().entry(quota_key(event).to_owned()).or_default().record_denial(event)
+    }
+
+    /// Writes one summary entry per user whose denials exceeded the quota. Summaries pending at shutdown
+    /// remain only in the server log.
+    pub(crate) async fn flush_summaries(&self, now: Timestamp) -> Result<()> {
+        let due: Vec<AuditEvent> = {
+            let mut quotas = self.quotas();
+            let due = quotas.values_mut().filter_map(|quota| quota.take_summary(now)).collect();
+            quotas.retain(|_, quota| !quota.is_idle(now));
+            due
+        };
+        for event in due {
+            // An empty transaction cannot conflict.
+            let _ = self.write(Txn::new(), event).await?;
+        }
+        Ok(())
+    }
+
+    /// The unfenced store, for sessions and login failures, which followers also write.
+    pub(crate) fn store(&self) -> &dyn Store {
+        &*self.store
+    }
+
+    /// Commits a transaction together with its entry.
+    pub(crate) async fn write(&self, txn: Txn, event: AuditEvent) -> Result<TxnOutcome> {
+        self.write_to(&*self.store, txn, event).await
+    }
+
+    async fn write_to(&self, store: &dyn Store, txn: Txn, event: AuditEvent) -> Result<TxnOutcome> {
+        let _lock = self.append_lock.lock().await;
+        for _ in 0..ATTEMPTS {
+            let head = codec::read::<Head>(&*self.store, HEAD_KEY).await?.unwrap_or_default();
+            let entry = head.value.next(event.clone());
+            let mut txn = txn
+                .clone()
+                .check(HEAD_KEY, head.revision)
+                .put(HEAD_KEY, codec::encode(&entry.head())?)
+                .put(key(entry.seq), codec::encode(&entry)?);
+            if let Some(old) = entry.seq.checked_sub(RETAINED_MAX) {
+                txn = txn.delete(key(old));
+            }
+            match store.transact(txn).await? {
+                TxnOutcome::Conflict { key, .. } if key == HEAD_KEY => {}
+                outcome => return Ok(outcome),
+            }
+        }
+        Err(Error::Invalid { detail: "too many concurrent audit writes; nothing was changed".to_owned() })
+    }
+
+    /// Returns up to `limit` matching entries below a sequence number, newest first.
+    pub(crate) async fn read(
+        &self,
+        before: Option<u64>,
+        limit: usize,
+        matches: impl Fn(&Entry) -> bool,
+    ) -> Result<Vec<Entry>> {
+        let newest = codec::read::<Head>(&*self.store, HEAD_KEY).await?.map_or(0, |head| head.value.seq);
+        let mut next = before.map_or(newest, |before| newest.min(before.saturating_sub(1)));
+        let mut entries = Vec::new();
+        while next > 0 && next + RETAINED_MAX > newest && entries.len() < limit {
+            let block = next / BLOCK;
+            let listing = self.store.list(&format!("{PREFIX}{block:0BLOCK_DIGITS$}")).await?;
+            for entry in listing.entries.iter().rev() {
+                let entry: Entry = codec::decode(entry)?.value;
+                if entry.seq <= next && entries.len() < limit && matches(&entry) {
+                    entries.push(entry);
+                }
+            }
+            next = (block * BLOCK).saturating_sub(1);
+        }
+        Ok(entries)
+    }
+}
+
+/// The event of a successful request, without changed records.
+pub(crate) fn event(user: &str, via: AuthMethod, from: IpAddr, action: Action, object: &str) -> AuditEvent {
+    AuditEvent {
+        at: Timestamp::now(),
+        user: user.to_owned(),
+        via,
+        from: from.to_string(),
+        action: action.to_string(),
+        object: object.to_owned(),
+        before: Value::Null,
+        after: Value::Null,
+        approval: None,
+        result: DONE.to_owned(),
+    }
+}
+
+fn key(seq: u64) -> String {
+    format!("{PREFIX}{seq:0DIGITS$}")
+}
+
+/// The audited request that the current task serves.
+#[derive(Debug)]
+pub(crate) struct AuditContext {
+    /// The event, without the changed records.
+    event: AuditEvent,
+    written: AtomicBool,
+}
+
+impl AuditContext {
+    /// Runs a handler, and returns whether it committed anything.
+    pub(crate) async fn scope<T>(event: AuditEvent, handler: impl Future<Output = T>) -> (T, bool) {
+        let context = Arc::new(Self { event, written: AtomicBool::new(false) });
+        let output = CONTEXT.scope(Arc::clone(&context), handler).await;
+        (output, context.written.load(Ordering::Relaxed))
+    }
+
+    /// The event, with the old and new values of the records that `txn` changes.
+    async fn event_for(&self, store: &dyn Store, txn: &Txn) -> Result<AuditEvent> {
+        let (mut before, mut after) = (Map::new(), Map::new());
+        let mut event = self.event.clone();
+        for write in &txn.writes {
+            let old = store.get(write.key()).await?.map(|entry| json(&entry.value));
+            let new = match write {
+                Write::Put { value, .. } | Write::Raise { value, .. } => Some(json(value)),
+                Write::Delete { .. } => None,
+            };
+            event.approval = event.approval.or_else(|| approved_requester(old.as_ref(), new.as_ref()));
+            if new.as_ref().is_some_and(|new| new.pointer("/status/state") == Some(&Value::from(AWAITING))) {
+                AWAITING.clone_into(&mut event.result);
+            }
+            let (old, new) = difference(old, new);
+            before.extend(old.map(|old| (write.key().to_owned(), old)));
+            after.extend(new.map(|new| (write.key().to_owned(), new)));
+        }
+        Ok(AuditEvent { before: Value::Object(before), after: Value::Object(after), ..event })
+    }
+}
+
+fn json(value: &[u8]) -> Value {
+    serde_json::from_slice(value).unwrap_or_default()
+}
+
+/// The requester of the operation that this change approves, if any.
+fn approved_requester(old: Option<&Value>, new: Option<&Value>) -> Option<String> {
+    let approved = |record: &Value| record.pointer("/status/approval/by").is_some_and(Value::is_string);
+    let new = new.filter(|new| approved(new) && !old.is_some_and(approved))?;
+    new.pointer("/spec/requested_by")?.as_str().map(str::to_owned)
+}
+
+/// Store layer that audits the writes of requests. The writes of controllers pass through.
+#[derive(Debug)]
+pub(crate) struct Audited {
+    pub(crate) store: Arc<dyn Store>,
+    pub(crate) audit_log: Arc<AuditLog>,
+}
+
+#[async_trait]
+impl StoreLayer for Audited {
+    fn inner(&self) -> &dyn Store {
+        &*self.store
+    }
+
+    async fn intercept(&self, txn: Txn) -> Result<TxnOutcome> {
+        let Ok(context) = CONTEXT.try_with(Arc::clone) else { return self.store.transact(txn).await };
+        let event = context.event_for(&*self.store, &txn).await?;
+        let outcome = self.audit_log.write_to(&*self.store, txn, event).await?;
+        if outcome.committed().is_some() {
+            context.written.store(true, Ordering::Relaxed);
+        }
+        Ok(outcome)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dujiang_store::RedbStore;
+    use jiff::SignedDuration;
+    use serde_json::json;
+
+    #[tokio::test]
+    async fn summarizes_denials_over_quota() {
+        let dir = tempfile::tempdir().unwrap();
+        let store = RedbStore::open(&dir.path().join("store.redb")).await.unwrap();
+        let audit_log = AuditLog::new(Arc::new(store));
+        let now = Timestamp::UNIX_EPOCH;
+        let event = AuditEvent {
+            at: now,
+            user: "li".to_owned(),
+            via: AuthMethod::Session,
+            from: "127.0.0.1".to_owned(),
+            action: "audit.read".to_owned(),
+            object: "audit".to_owned(),
+            before: Value::Null,
+            after: Value::Null,
+            approval: None,
+            result: "identity.forbidden".to_owned(),
+        };
+        let individual = (0..2_000).filter(|_| audit_log.record_denial(&event)).count();
+        audit_log.flush_summaries(now).await.unwrap();
+        assert_eq!(audit_log.read(None, 10, |_| true).await.unwrap(), [], "the quota is exhausted");
+        for _ in 0..2 {
+            audit_log.flush_summaries(now + SignedDuration::from_mins(1)).await.unwrap();
+            let entries = audit_log.read(None, 10, |_| true).await.unwrap();
+            assert_eq!((entries.len(), entries[0].user.as_str()), (1, "li"));
+            assert_eq!(entries[0].after["denials"]["li audit.read identity.forbidden"], 2_000 - individual);
+        }
+        assert!(audit_log.reserve(&AuditEvent { user: "wang".to_owned(), ..event.clone() }).is_ok());
+        assert!(audit_log.reserve(&event).is_err_and(|error| error.0.retry_after.is_some()));
+        assert!(audit_log.reserve(&AuditEvent { via: AuthMethod::Certificate, ..event }).is_ok());
+    }
+
+    #[test]
+    fn approval_names_requester() {
+        let operation =
+            |by: Option<&str>| json!({"spec": {"requested_by": "li"}, "status": {"approval": {"by": by}}});
+        let (requested, approved) = (operation(None), operation(Some("wang")));
+        assert_eq!(approved_requester(Some(&requested), Some(&approved)).as_deref(), Some("li"));
+        assert_eq!(approved_requester(None, Some(&requested)), None);
+        assert_eq!(
+            approved_requester(Some(&approved), Some(&approved)),
+            None,
+            "a later change of it approves nothing"
+        );
+        assert_eq!(approved_requester(Some(&approved), None), None);
+    }
+}

@@ -1,0 +1,93 @@
+//! Stored second factors: TOTP secrets (RFC 6238) and recovery codes. They are separate from users because
+//! every login changes them.
+
+use dujiang_access::totp::{SECRET_BYTES, Secret};
+use dujiang_api::Revision;
+use dujiang_store::{Result, Store, Txn};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use super::passwords;
+use super::sessions::digest;
+use crate::codec::{self, Stored};
+
+/// Key prefix.
+const PREFIX: &str = "factors/";
+/// Number of single-use recovery codes.
+const RECOVERY_CODES: usize = 10;
+
+/// A user's second factor as stored.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+struct Factor {
+    secret: Secret,
+    /// Time step of the last accepted code, which prevents replay.
+    last: u64,
+    /// Digests of recovery codes that were not used yet.
+    recovery: Vec<String>,
+}
+
+/// Result of verifying a code.
+#[derive(Debug)]
+pub(crate) enum CodeCheck {
+    /// The code is valid or not needed. The transaction consumes it.
+    Valid(Txn),
+    /// A code is required.
+    Missing,
+    /// The code is wrong or already used.
+    Invalid,
+}
+
+pub(crate) fn key(user: &str) -> String {
+    format!("{PREFIX}{user}")
+}
+
+/// A secret for a new authenticator.
+pub(crate) fn new_secret() -> Secret {
+    Secret::new(rand::random::<[u8; SECRET_BYTES]>())
+}
+
+/// Whether the user has a second factor.
+pub(crate) async fn exists(store: &dyn Store, user: &str) -> Result<bool> {
+    Ok(store.get(&key(user)).await?.is_some())
+}
+
+/// Verifies a TOTP or recovery code.
+pub(crate) async fn verify(store: &dyn Store, user: &str, code: &str, now: Timestamp) -> Result<CodeCheck> {
+    let key = key(user);
+    let Some(Stored { value: mut factor, revision }) = codec::read::<Factor>(store, &key).await? else {
+        // The check keeps a login from bypassing a concurrent enrollment.
+        return Ok(CodeCheck::Valid(Txn::new().check(key, Revision(0))));
+    };
+    let code = code.trim().to_lowercase();
+    if code.is_empty() {
+        return Ok(CodeCheck::Missing);
+    }
+    if let Some(period) = factor.secret.verify(&code, now, factor.last) {
+        factor.last = period;
+    } else {
+        let digest = digest(&code);
+        let Some(at) = factor.recovery.iter().position(|stored| *stored == digest) else {
+            return Ok(CodeCheck::Invalid);
+        };
+        factor.recovery.remove(at);
+    }
+    Ok(CodeCheck::Valid(Txn::new().check(&*key, revision).put(key, codec::encode(&factor)?)))
+}
+
+/// Replaces a user's factor if `code` matches the new secret, and returns new recovery codes. `consumed`
+/// comes from verifying the old factor.
+pub(crate) fn replace(
+    consumed: Txn,
+    user: &str,
+    secret: Secret,
+    code: &str,
+    now: Timestamp,
+) -> Result<Option<(Txn, Vec<String>)>> {
+    let Some(last) = secret.verify(code, now, 0) else { return Ok(None) };
+    let codes: Vec<String> = (0..RECOVERY_CODES).map(|_| passwords::random()).collect();
+    let recovery = codes.iter().map(|code| digest(code)).collect();
+    // Keep only the revision check, because a transaction may write a key once.
+    let txn = Txn { checks: consumed.checks, writes: Vec::new() };
+    let txn = txn.put(key(user), codec::encode(&Factor { secret, last, recovery })?);
+    Ok(Some((txn, codes)))
+}

@@ -1,0 +1,58 @@
+//! Per-server rate limits: login failures by client address, against password spraying, and requests by user.
+//!
+//! Many users may share one address behind a proxy, so an address is throttled for seconds only.
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, Ipv4Addr};
+use std::sync::Mutex;
+
+use dujiang_access::limits::{LOGIN_FAILURES, REQUESTS};
+use dujiang_api::rate_limit::{RateLimiter, since_epoch};
+use dujiang_service::lock;
+use jiff::{SignedDuration, Timestamp};
+
+/// Tracked addresses. Beyond this the one with the fewest failures is evicted.
+const ADDRESSES_MAX: usize = 10_000;
+/// Tracked users. Beyond this idle ones are evicted.
+const USERS_MAX: usize = 1_000;
+
+#[derive(Debug, Default)]
+pub(crate) struct Limits {
+    failures: Mutex<BTreeMap<IpAddr, RateLimiter>>,
+    requests: Mutex<BTreeMap<String, RateLimiter>>,
+}
+
+/// A local process can choose any loopback address, so they share one limit.
+fn normalize(from: IpAddr) -> IpAddr {
+    if from.is_loopback() { Ipv4Addr::LOCALHOST.into() } else { from }
+}
+
+impl Limits {
+    /// How long logins from the address are throttled.
+    pub(crate) fn login_retry_after(&self, from: IpAddr, now: Timestamp) -> Option<SignedDuration> {
+        lock(&self.failures)
+            .get(&normalize(from))?
+            .retry_after(LOGIN_FAILURES, since_epoch(now))?
+            .try_into()
+            .ok()
+    }
+
+    pub(crate) fn record_login_failure(&self, from: IpAddr, now: Timestamp) {
+        let (mut failures, from) = (lock(&self.failures), normalize(from));
+        if failures.len() >= ADDRESSES_MAX
+            && !failures.contains_key(&from)
+            && let Some((&least, _)) = failures.iter().min_by_key(|(_, limiter)| **limiter)
+        {
+            failures.remove(&least);
+        }
+        failures.entry(from).or_default().try_acquire(LOGIN_FAILURES, since_epoch(now));
+    }
+
+    pub(crate) fn allow_request(&self, user: &str, now: Timestamp) -> bool {
+        let (mut requests, now) = (lock(&self.requests), since_epoch(now));
+        if requests.len() >= USERS_MAX {
+            requests.retain(|_, limiter| !limiter.is_idle(now));
+        }
+        requests.entry(user.to_owned()).or_default().try_acquire(REQUESTS, now)
+    }
+}

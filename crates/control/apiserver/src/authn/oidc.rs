@@ -1,0 +1,290 @@
+//! OpenID Connect client: the authorization code flow with PKCE (RFC 7636).
+//!
+//! The provider only authenticates; roles come from the local user of the same name. The browser keeps the
+//! login state, so any control server can complete a login.
+
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::time::{Duration, Instant};
+use std::{fs, io};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use dujiang_api::config::OidcConfig;
+use dujiang_pki::{Identity, external_http_client};
+use dujiang_service::lock;
+use jsonwebtoken::jwk::JwkSet;
+use reqwest::redirect::Policy;
+use reqwest::{Client, Url};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+
+use super::{id_token, sessions};
+
+/// Path of the redirect URI in the console.
+const REDIRECT_PATH: &str = "/signed-in";
+/// Timeout of requests to the provider.
+const TIMEOUT: Duration = Duration::from_secs(5);
+/// Cache lifetime of the discovery document, which anonymous requests can trigger fetching.
+const DISCOVERY_TTL: Duration = Duration::from_secs(60);
+
+/// A failed OIDC login.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    #[error("cannot read {path}")]
+    File {
+        path: PathBuf,
+        #[source]
+        source: io::Error,
+    },
+    #[error("invalid OIDC configuration")]
+    Config(#[from] serde_json::Error),
+    #[error("invalid CA certificate")]
+    Ca(#[from] dujiang_pki::Error),
+    #[error("request to the provider failed")]
+    Response(#[from] reqwest::Error),
+    #[error("{0:?} is not a URL")]
+    Url(String),
+    #[error("the discovery document names a different issuer, {0:?}")]
+    Issuer(String),
+    #[error("invalid ID token")]
+    Token(#[from] jsonwebtoken::errors::Error),
+    #[error("the ID token's nonce does not match")]
+    Nonce,
+    #[error("the ID token has no string claim {0:?}")]
+    Claim(String),
+}
+
+impl Error {
+    /// Whether the login itself was invalid, as opposed to an outage or misconfiguration.
+    pub(crate) fn is_rejection(&self) -> bool {
+        match self {
+            // Other statuses indicate a wrong client secret or endpoint.
+            Self::Response(error) => error.status() == Some(reqwest::StatusCode::BAD_REQUEST),
+            Self::Token(_) | Self::Nonce => true,
+            _ => false,
+        }
+    }
+}
+
+/// An authorization request, with the values that the browser keeps until the redirect.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+pub(crate) struct OidcRedirect {
+    /// The provider's host name, for display.
+    pub(crate) provider: String,
+    /// The authorization URL.
+    pub(crate) url: String,
+    /// The `state` that the redirect must return.
+    pub(crate) state: String,
+    /// The PKCE code verifier.
+    pub(crate) verifier: String,
+    /// The nonce that the ID token must contain.
+    pub(crate) nonce: String,
+}
+
+/// The authorization code, with the values that the browser kept.
+#[derive(Deserialize, utoipa::ToSchema)]
+pub(crate) struct OidcCallback {
+    /// The single-use authorization code.
+    code: String,
+    verifier: String,
+    nonce: String,
+}
+
+/// A user authenticated by the provider.
+#[derive(Debug)]
+pub(crate) struct OidcIdentity {
+    /// The value of the user name claim.
+    pub(crate) name: String,
+    /// Issuer and subject, which unlike the name are never reassigned.
+    pub(crate) subject: String,
+}
+
+#[derive(Debug, Clone, Deserialize)]
+struct Endpoints {
+    issuer: String,
+    authorization_endpoint: String,
+    token_endpoint: String,
+    jwks_uri: String,
+}
+
+/// A cached discovery document.
+#[derive(Debug)]
+struct CachedDiscovery {
+    config: OidcConfig,
+    at: Instant,
+    endpoints: Endpoints,
+}
+
+#[derive(Deserialize)]
+struct Tokens {
+    id_token: String,
+}
+
+/// The OIDC client. It rereads its configuration file for every login.
+#[derive(Debug)]
+pub(crate) struct OidcClient {
+    file: PathBuf,
+    identity: Identity,
+    discovery: Mutex<Option<CachedDiscovery>>,
+}
+
+impl OidcClient {
+    pub(crate) fn new(file: PathBuf, identity: Identity) -> Self {
+        Self { file, identity, discovery: Mutex::default() }
+    }
+
+    /// The configuration; `None` if OIDC is disabled.
+    pub(crate) fn config(&self) -> Result<Option<OidcConfig>, Error> {
+        match fs::read(&self.file) {
+            Ok(text) => Ok(Some(serde_json::from_slice(&text)?)),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
+            Err(source) => Err(Error::File { path: self.file.clone(), source }),
+        }
+    }
+
+    /// Builds an authorization request.
+    pub(crate) async fn redirect(&self, config: &OidcConfig) -> Result<OidcRedirect, Error> {
+        let endpoints = self.endpoints(&self.client(config)?, config).await?;
+        let mut url = parse_url(&endpoints.authorization_endpoint)?;
+        let [state, verifier, nonce] = [(); 3].map(|()| sessions::new_token());
+        let challenge = URL_SAFE_NO_PAD.encode(Sha256::digest(&verifier));
+        url.query_pairs_mut().extend_pairs([
+            ("response_type", "code"),
+            ("client_id", &config.client_id),
+            ("redirect_uri", &format!("{}{REDIRECT_PATH}", config.console_url.trim_end_matches('/'))),
+            ("scope", "openid profile email"),
+            ("state", &state),
+            ("nonce", &nonce),
+            ("code_challenge", &challenge),
+            ("code_challenge_method", "S256"),
+        ]);
+        let provider = url.host_str().unwrap_or_default().to_owned();
+        Ok(OidcRedirect { provider, url: url.into(), state, verifier, nonce })
+    }
+
+    /// Exchanges the authorization code and verifies the ID token.
+    pub(crate) async fn exchange(
+        &self,
+        config: &OidcConfig,
+        callback: &OidcCallback,
+    ) -> Result<OidcIdentity, Error> {
+        let client = self.client(config)?;
+        let endpoints = self.endpoints(&client, config).await?;
+        let form = [
+            ("grant_type", "authorization_code"),
+            ("code", &callback.code),
+            ("redirect_uri", &format!("{}{REDIRECT_PATH}", config.console_url.trim_end_matches('/'))),
+            ("client_id", &config.client_id),
+            ("code_verifier", &callback.verifier),
+        ];
+        let mut request = client.post(parse_url(&endpoints.token_endpoint)?).form(&form);
+        if let Some(file) = &config.client_secret_file {
+            let secret = read(file)?;
+            request = request.basic_auth(form_encode(&config.client_id), Some(form_encode(secret.trim())));
+        }
+        let tokens: Tokens = request.send().await?.error_for_status()?.json().await?;
+        let keys: JwkSet = get(&client, &endpoints.jwks_uri).await?;
+        let claims = id_token::verify(&tokens.id_token, &keys, &config.issuer, &config.client_id)?;
+        if claims.nonce.as_ref() != Some(&callback.nonce) {
+            return Err(Error::Nonce);
+        }
+        let name = match &*config.username_claim {
+            "sub" => Some(&*claims.sub),
+            claim => claims.others.get(claim).and_then(serde_json::Value::as_str),
+        };
+        let name = name.ok_or_else(|| Error::Claim(config.username_claim.clone()))?.to_owned();
+        Ok(OidcIdentity { name, subject: format!("{} {}", config.issuer, claims.sub) })
+    }
+
+    /// Fetches the provider's endpoints (OpenID Connect Discovery, section 4).
+    async fn endpoints(&self, client: &Client, config: &OidcConfig) -> Result<Endpoints, Error> {
+        let cached = || lock(&self.discovery);
+        let is_valid =
+            |cached: &&CachedDiscovery| cached.config == *config && cached.at.elapsed() < DISCOVERY_TTL;
+        if let Some(endpoints) = cached().as_ref().filter(is_valid).map(|cached| cached.endpoints.clone()) {
+            return Ok(endpoints);
+        }
+        let url = format!("{}/.well-known/openid-configuration", config.issuer.trim_end_matches('/'));
+        let endpoints: Endpoints = get(client, &url).await?;
+        if endpoints.issuer != config.issuer {
+            return Err(Error::Issuer(endpoints.issuer));
+        }
+        *cached() = Some(CachedDiscovery {
+            config: config.clone(),
+            at: Instant::now(),
+            endpoints: endpoints.clone(),
+        });
+        Ok(endpoints)
+    }
+
+    fn client(&self, config: &OidcConfig) -> Result<Client, Error> {
+        let ca = config.ca_file.as_deref().map(read).transpose()?;
+        let client = external_http_client(&self.identity, ca.as_deref())?;
+        // Following a redirect could leak the client secret.
+        Ok(client.redirect(Policy::none()).timeout(TIMEOUT).build()?)
+    }
+}
+
+fn read(path: &Path) -> Result<String, Error> {
+    fs::read_to_string(path).map_err(|source| Error::File { path: path.to_owned(), source })
+}
+
+fn parse_url(url: &str) -> Result<Url, Error> {
+    Url::parse(url).map_err(|_| Error::Url(url.to_owned()))
+}
+
+/// Encodes client credentials for HTTP Basic authentication (RFC 6749, section 2.3.1).
+fn form_encode(text: &str) -> String {
+    let url = Url::parse_with_params("form:", [(text, "")]);
+    let query = url.ok().and_then(|url| url.query().map(|query| query.trim_end_matches('=').to_owned()));
+    query.unwrap_or_default()
+}
+
+async fn get<T: DeserializeOwned>(client: &Client, url: &str) -> Result<T, Error> {
+    Ok(client.get(parse_url(url)?).send().await?.error_for_status()?.json().await?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::future::IntoFuture as _;
+    use std::sync::Arc;
+    use std::sync::atomic::{AtomicUsize, Ordering};
+
+    use axum::{Json, Router};
+    use dujiang_pki::testing::TestCa;
+    use serde_json::json;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn caches_discovery_per_config() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let issuer = format!("http://{}", listener.local_addr().unwrap());
+        let metadata = json!({"issuer": issuer, "authorization_endpoint": format!("{issuer}/auth"),
+            "token_endpoint": format!("{issuer}/token"), "jwks_uri": format!("{issuer}/keys")});
+        let requests = Arc::new(AtomicUsize::new(0));
+        let count = Arc::clone(&requests);
+        let callback = Router::new().fallback(move || {
+            count.fetch_add(1, Ordering::Relaxed);
+            std::future::ready(Json(metadata.clone()))
+        });
+        tokio::spawn(axum::serve(listener, callback).into_future());
+        let provider = OidcClient::new(PathBuf::new(), TestCa::default().identity("control"));
+        let config = |client: &str| -> OidcConfig {
+            let config = json!({"issuer": issuer, "client_id": client, "console_url": "http://w", "username_claim": "sub"});
+            serde_json::from_value(config).unwrap()
+        };
+        for (client, times) in [("one", 1), ("one", 1), ("another", 2)] {
+            provider.redirect(&config(client)).await.unwrap();
+            assert_eq!(requests.load(Ordering::Relaxed), times, "{client}");
+        }
+    }
+
+    #[test]
+    fn form_encodes_credentials() {
+        assert_eq!(form_encode("dujiang"), "dujiang");
+        assert_eq!(form_encode("a:b c/+="), "a%3Ab+c%2F%2B%3D");
+    }
+}

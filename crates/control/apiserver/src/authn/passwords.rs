@@ -1,0 +1,95 @@
+//! Argon2id password hashing, on blocking threads and with limited concurrency.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use argon2::Argon2;
+use argon2::password_hash::{PasswordHasher as _, PasswordVerifier as _, phc::PasswordHash};
+use dujiang_api::Code;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+
+use crate::error::{ApiError, ApiResult};
+
+/// Concurrent hashes. Each needs 19 MiB and about 20 ms of CPU time.
+const CONCURRENCY: usize = 2;
+/// Maximum wait for a permit.
+const WAIT_MAX: Duration = Duration::from_secs(5);
+/// An alphabet without easily confused characters.
+const READABLE: &[u8; 32] = b"abcdefghjkmnpqrstuvwxyz123456789";
+/// Groups of five characters: 50 bits of entropy.
+const GROUPS: usize = 2;
+
+/// Limits concurrent hashing.
+#[derive(Debug, Clone)]
+pub(crate) struct Hasher(Arc<Semaphore>);
+
+/// Permission to hash, released on drop.
+pub(crate) struct HashPermit {
+    _permit: OwnedSemaphorePermit,
+}
+
+impl Default for Hasher {
+    fn default() -> Self {
+        Self(Arc::new(Semaphore::new(CONCURRENCY)))
+    }
+}
+
+impl Hasher {
+    pub(crate) async fn acquire(&self) -> ApiResult<HashPermit> {
+        let acquired = tokio::time::timeout(WAIT_MAX, Arc::clone(&self.0).acquire_owned()).await;
+        match acquired {
+            Ok(Ok(permit)) => Ok(HashPermit { _permit: permit }),
+            _ => Err(ApiError::new(Code::Overloaded, "too many concurrent logins; try again")),
+        }
+    }
+}
+
+impl HashPermit {
+    /// Hashes a password into a PHC string.
+    pub(crate) async fn hash(&self, password: String) -> ApiResult<String> {
+        let hash = tokio::task::spawn_blocking(move || {
+            let hash: Result<PasswordHash, _> = Argon2::default().hash_password(password.as_bytes());
+            hash.map(|hash| hash.to_string()).map_err(|error| error.to_string())
+        });
+        let hash = hash.await.map_err(|error| error.to_string()).flatten();
+        hash.map_err(|reason| ApiError::new(Code::Internal, format!("cannot hash the password: {reason}")))
+    }
+
+    /// Verifies a password. It takes equally long without a hash, which prevents user enumeration.
+    pub(crate) async fn verify(&self, password: String, hash: Option<String>) -> ApiResult<bool> {
+        let Some(hash) = hash else {
+            return self.hash(password).await.map(|_| false);
+        };
+        let matches = tokio::task::spawn_blocking(move || {
+            let hash = PasswordHash::new(&hash);
+            hash.is_ok_and(|hash| Argon2::default().verify_password(password.as_bytes(), &hash).is_ok())
+        });
+        matches.await.map_err(ApiError::internal)
+    }
+}
+
+/// Generates a password share or a recovery code.
+pub(crate) fn random() -> String {
+    let letters = rand::random::<[u8; GROUPS * 5]>()
+        .map(|byte| char::from(READABLE[usize::from(byte) % READABLE.len()]));
+    letters.chunks(5).map(|group| group.iter().collect::<String>()).collect::<Vec<_>>().join("-")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn verifies_only_the_right_password() {
+        let permit = Hasher::default().acquire().await.unwrap();
+        let password = format!("{}-{}", random(), random());
+        assert_eq!(password.len(), 23);
+        assert_eq!(dujiang_access::password::validate("admin", &password), Ok(()));
+        let hash = permit.hash(password.clone()).await.unwrap();
+        assert!(hash.starts_with("$argon2id$v=19$m=19456,t=2,p=1$"), "{hash}");
+        assert!(permit.verify(password.clone(), Some(hash.clone())).await.unwrap());
+        assert!(!permit.verify(random(), Some(hash)).await.unwrap());
+        assert!(!permit.verify(password.clone(), None).await.unwrap());
+        assert!(!permit.verify(password, Some("nonsense".to_owned())).await.unwrap());
+    }
+}

@@ -1,0 +1,324 @@
+//! Stored login sessions and API tokens.
+//!
+//! The store holds only the hash of each random token, and the CSRF token is derived from it. A session ends
+//! when it idles or expires, or when its user's credentials change. An API token is a session without an idle
+//! timeout that may have fewer roles.
+
+use std::collections::BTreeSet;
+use std::time::Duration;
+
+use axum::http::{HeaderMap, header};
+use cookie::{Cookie, SameSite};
+use data_encoding::HEXLOWER;
+use dujiang_access::Grant;
+use dujiang_api::Revision;
+use dujiang_store::{Entry, Result, Store, Txn};
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use uuid::Uuid;
+
+use super::users::{self, User};
+use crate::codec::{self, Stored};
+
+/// Key prefix. A restore drops these records, because revoked tokens would work again.
+pub(crate) const PREFIX: &str = "sessions/";
+/// Prefix of API tokens, which separates them from cookies and helps secret scanners.
+const API_TOKEN_PREFIX: &str = "djt_";
+/// Maximum number of expired tokens deleted when one is issued.
+const PRUNE_MAX: usize = 32;
+/// Length of a token's ID, a prefix of its digest.
+const ID_LEN: usize = 12;
+/// Header that marks the console's background requests.
+const UNATTENDED: &str = "dujiang-unattended";
+/// The cookie that holds the token.
+pub(crate) const COOKIE: &str = "dujiang_session";
+/// Absolute session lifetime.
+pub(crate) const LIFETIME: Duration = Duration::from_secs(12 * 60 * 60);
+/// Idle timeout. Background requests do not reset it.
+const IDLE_MAX: SignedDuration = SignedDuration::from_mins(30);
+/// Resolution of the last-use time, which limits store writes.
+const TOUCH_INTERVAL: SignedDuration = SignedDuration::from_mins(1);
+
+/// A session as stored.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Session {
+    user: String,
+    /// The user's credential generation at login.
+    generation: Uuid,
+    pub(crate) expires_at: Timestamp,
+    pub(crate) seen_at: Timestamp,
+    /// Set for API tokens.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) scope: Option<Scope>,
+}
+
+/// The roles and origin of an API token.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Scope {
+    pub(crate) label: String,
+    /// Effective only while the user has them.
+    pub(crate) roles: BTreeSet<Grant>,
+    pub(crate) created_by: String,
+    pub(crate) created_at: Timestamp,
+}
+
+/// A valid session with its user.
+#[derive(Debug, Clone)]
+pub(crate) struct ActiveSession {
+    pub(crate) token: String,
+    pub(crate) name: String,
+    pub(crate) user: Stored<User>,
+    pub(crate) session: Session,
+}
+
+impl ActiveSession {
+    /// The effective roles.
+    pub(crate) fn grants(&self) -> BTreeSet<Grant> {
+        let roles = &self.user.value.roles;
+        match &self.session.scope {
+            Some(scope) => intersect(roles, &scope.roles),
+            None => roles.clone(),
+        }
+    }
+}
+
+/// The grants that both sets cover.
+fn intersect(ours: &BTreeSet<Grant>, theirs: &BTreeSet<Grant>) -> BTreeSet<Grant> {
+    let within = |some: &BTreeSet<Grant>, others: &BTreeSet<Grant>| {
+        some.iter().filter(|grant| grant.is_implied_by(others)).cloned().collect::<BTreeSet<_>>()
+    };
+    &within(ours, theirs) | &within(theirs, ours)
+}
+
+/// Generates a 256-bit random token.
+pub(crate) fn new_token() -> String {
+    HEXLOWER.encode(&rand::random::<[u8; 32]>())
+}
+
+/// Derives the CSRF token of a session.
+pub(crate) fn csrf(token: &str) -> String {
+    HEXLOWER.encode(&Sha256::digest(format!("csrf {token}")))
+}
+
+pub(crate) fn key(token: &str) -> String {
+    format!("{PREFIX}{}", digest(token))
+}
+
+/// Hashes a high-entropy secret for storage.
+pub(crate) fn digest(secret: &str) -> String {
+    HEXLOWER.encode(&Sha256::digest(secret))
+}
+
+/// The `Set-Cookie` value for a session. An empty token deletes the cookie.
+pub(crate) fn cookie(token: &str) -> String {
+    let seconds = if token.is_empty() { 0 } else { LIFETIME.as_secs() };
+    set_cookie(COOKIE, token, "/", seconds)
+}
+
+/// A `Set-Cookie` value that scripts cannot read and other sites cannot send.
+pub(super) fn set_cookie(name: &str, value: &str, path: &str, max_age_s: u64) -> String {
+    let max_age = cookie::time::Duration::seconds(max_age_s.cast_signed());
+    Cookie::build((name, value))
+        .path(path)
+        .http_only(true)
+        .same_site(SameSite::Strict)
+        .max_age(max_age)
+        .to_string()
+}
+
+/// The request's bearer token or session cookie.
+pub(crate) fn token_of(headers: &HeaderMap) -> Option<&str> {
+    if let Some(value) = headers.get(header::AUTHORIZATION) {
+        let (scheme, token) = value.to_str().ok()?.split_once(' ')?;
+        return Some(token.trim())
+            .filter(|token| scheme.eq_ignore_ascii_case("bearer") && token.starts_with(API_TOKEN_PREFIX));
+    }
+    cookie_of(headers, COOKIE).filter(|token| !token.starts_with(API_TOKEN_PREFIX))
+}
+
+/// The value of a cookie.
+pub(super) fn cookie_of<'a>(headers: &'a HeaderMap, wanted: &str) -> Option<&'a str> {
+    cookies(headers).find(|(name, _)| *name == wanted).map(|(_, value)| value)
+}
+
+/// The names and values of a request's cookies.
+pub(crate) fn cookies(headers: &HeaderMap) -> impl Iterator<Item = (&str, &str)> {
+    let sent = headers.get_all(header::COOKIE).iter().filter_map(|value| value.to_str().ok());
+    sent.flat_map(Cookie::split_parse)
+        .flatten()
+        .filter_map(|cookie| cookie.name_raw().zip(cookie.value_raw()))
+}
+
+/// Adds a new session to a transaction.
+pub(crate) async fn create(
+    store: &dyn Store,
+    txn: Txn,
+    name: &str,
+    user: Stored<User>,
+    now: Timestamp,
+) -> Result<(Txn, ActiveSession)> {
+    let session = Session {
+        user: name.to_owned(),
+        generation: user.value.generation,
+        expires_at: now + LIFETIME,
+        seen_at: now,
+        scope: None,
+    };
+    let token = new_token();
+    let lease = store.grant(LIFETIME).await?;
+    let txn = txn.put_leased(key(&token), codec::encode(&session)?, lease);
+    Ok((txn, ActiveSession { token, name: name.to_owned(), user, session }))
+}
+
+/// Creates an API token. Returns the transaction, the secret and the stored token.
+pub(crate) async fn issue(
+    store: &dyn Store,
+    name: &str,
+    user: &User,
+    scope: Scope,
+    lifetime: Duration,
+) -> Result<(Txn, String, Token)> {
+    let now = scope.created_at;
+    let session = Session {
+        user: name.to_owned(),
+        generation: user.generation,
+        expires_at: now + lifetime,
+        seen_at: now,
+        scope: Some(scope),
+    };
+    let secret = format!("{API_TOKEN_PREFIX}{}", new_token());
+    let key = key(&secret);
+    let token = Token { id: id_of(&key), key: key.clone(), session: session.clone() };
+    let mut txn = Txn::new().check(&*key, Revision(0)).put(key, codec::encode(&session)?);
+    let listing = store.list(PREFIX).await?;
+    let is_expired = |entry: &&Entry| {
+        let session = codec::decode::<Session>(entry);
+        session.is_ok_and(|session| session.value.scope.is_some() && session.value.expires_at <= now)
+    };
+    for entry in listing.entries.iter().filter(is_expired).take(PRUNE_MAX) {
+        txn = txn.delete(&*entry.key);
+    }
+    Ok((txn, secret, token))
+}
+
+/// A stored API token.
+pub(crate) struct Token {
+    pub(crate) id: String,
+    pub(crate) key: String,
+    pub(crate) session: Session,
+}
+
+/// A user's valid API tokens, ordered by expiry.
+pub(crate) async fn tokens(store: &dyn Store, name: &str, user: &User, now: Timestamp) -> Result<Vec<Token>> {
+    let mut tokens = Vec::new();
+    for entry in &store.list(PREFIX).await?.entries {
+        let session = codec::decode::<Session>(entry)?.value;
+        let is_valid = session.generation == user.generation && now < session.expires_at;
+        if session.user == name && session.scope.is_some() && is_valid {
+            tokens.push(Token { id: id_of(&entry.key), key: entry.key.clone(), session });
+        }
+    }
+    tokens.sort_by_key(|token| token.session.expires_at);
+    Ok(tokens)
+}
+
+fn id_of(key: &str) -> String {
+    key[PREFIX.len()..].chars().take(ID_LEN).collect()
+}
+
+/// Whether a request is user activity, as opposed to polling or an event stream.
+pub(crate) fn is_interactive(headers: &HeaderMap) -> bool {
+    let watches = headers.get(header::ACCEPT).is_some_and(|kind| kind == "text/event-stream");
+    !watches && !headers.contains_key(UNATTENDED)
+}
+
+/// Returns the token's session if it is valid, and records the use on a best-effort basis.
+pub(crate) async fn find(
+    store: &dyn Store,
+    token: &str,
+    is_interactive: bool,
+    now: Timestamp,
+) -> Result<Option<ActiveSession>> {
+    let Some(active) = lookup(store, token, now).await? else { return Ok(None) };
+    // Every use of an API token counts.
+    let is_used = is_interactive || active.session.scope.is_some();
+    if is_used && active.session.seen_at + TOUCH_INTERVAL < now {
+        let key = key(token);
+        let Some(entry) = store.get(&key).await? else { return Ok(None) };
+        let seen = codec::encode(&Session { seen_at: now, ..active.session.clone() })?;
+        let txn = Txn::new().check(&*key, entry.revision);
+        let txn = match entry.lease {
+            Some(lease) => txn.put_leased(key, seen, lease),
+            None => txn.put(key, seen),
+        };
+        if let Err(error) = store.transact(txn).await {
+            tracing::warn!(error = crate::error::chain(&error), "cannot record session activity");
+        }
+    }
+    Ok(Some(active))
+}
+
+/// Returns the token's session if it is valid, without recording a use.
+pub(crate) async fn lookup(store: &dyn Store, token: &str, now: Timestamp) -> Result<Option<ActiveSession>> {
+    let Some(Stored { value: session, .. }) = codec::read::<Session>(store, &key(token)).await? else {
+        return Ok(None);
+    };
+    let Some(user) = users::get(store, &session.user).await? else { return Ok(None) };
+    let is_valid = session.generation == user.value.generation
+        && !user.value.disabled
+        && now < session.expires_at
+        && (session.scope.is_some() || now < session.seen_at + IDLE_MAX);
+    Ok(is_valid.then(|| ActiveSession { token: token.to_owned(), name: session.user.clone(), user, session }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use axum::http::HeaderValue;
+
+    #[test]
+    fn token_roles_are_limited_by_user_roles() {
+        let grants =
+            |texts: &[&str]| -> BTreeSet<Grant> { texts.iter().map(|text| text.parse().unwrap()).collect() };
+        for (of_user, of_token, both) in [
+            (&["operator", "member"][..], &["operator"][..], &["operator"][..]),
+            (&["operator"], &["operator@a", "auditor"], &["operator@a"]),
+            (&["operator@a", "operator@b"], &["operator"], &["operator@a", "operator@b"]),
+            (&["operator@a"], &["operator@b"], &[]),
+        ] {
+            assert_eq!(
+                intersect(&grants(of_user), &grants(of_token)),
+                grants(both),
+                "{of_user:?} {of_token:?}"
+            );
+        }
+    }
+
+    #[test]
+    fn extracts_token_from_cookie_or_bearer() {
+        let token = new_token();
+        let mut headers = HeaderMap::new();
+        assert_eq!(token_of(&headers), None);
+        let api_token = format!("{COOKIE}={API_TOKEN_PREFIX}{token}");
+        headers.append(header::COOKIE, HeaderValue::from_str(&api_token).unwrap());
+        assert_eq!(token_of(&headers), None, "an API token is not valid as a cookie");
+        headers.clear();
+        headers.append(header::COOKIE, HeaderValue::from_static("theme=dark; x"));
+        let value = format!("a=b; {COOKIE}={token}");
+        headers.append(header::COOKIE, HeaderValue::from_str(&value).unwrap());
+        assert_eq!(token_of(&headers), Some(token.as_str()));
+        assert_eq!(token.len(), 64);
+        assert!(!key(&token).contains(&token) && csrf(&token) != key(&token)[PREFIX.len()..]);
+
+        for (value, expected) in [
+            (format!("Bearer {API_TOKEN_PREFIX}{token}"), Some(format!("{API_TOKEN_PREFIX}{token}"))),
+            (format!("Bearer {token}"), None),
+            (format!("Basic {API_TOKEN_PREFIX}{token}"), None),
+            ("Bearer".to_owned(), None),
+        ] {
+            headers.insert(header::AUTHORIZATION, HeaderValue::from_str(&value).unwrap());
+            assert_eq!(token_of(&headers).map(str::to_owned), expected, "{value}");
+        }
+    }
+}

@@ -1,0 +1,112 @@
+//! In-memory copy of the records that leases, routing and failover need without a store read.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use dujiang_api::operation::{Operation, OperationSpec};
+use dujiang_api::platform::{Application, ApplicationSpec, DataCenter, DataCenterSpec};
+use dujiang_api::status::Restored;
+use dujiang_api::unit::{Unit, UnitSpec};
+use dujiang_api::{AppId, DcId, Kind, OperationId, Revision, UnitId};
+use dujiang_store::{Batch, Entry, Event, Listing, resources};
+
+use crate::authn::users::{self, User};
+use crate::codec;
+
+/// Key of the [`Restored`] record. It is outside `control/`, so that backups include it.
+pub const RESTORE_KEY: &str = "restored";
+/// Far more operations than can finish between two polls of the cache.
+const FINISHED_MAX: usize = 256;
+
+type Result = std::result::Result<(), Box<dyn std::error::Error>>;
+
+/// Decoded records at one store revision.
+#[derive(Debug, Clone, Default)]
+pub struct ResourceCache {
+    /// The store revision.
+    pub revision: Revision,
+    /// Data centers.
+    pub datacenters: BTreeMap<DcId, DataCenter>,
+    /// Applications.
+    pub applications: BTreeMap<AppId, Application>,
+    /// Units.
+    pub units: BTreeMap<UnitId, Unit>,
+    /// Unfinished operations.
+    pub operations: BTreeMap<OperationId, Operation>,
+    /// Recently finished operations, oldest first.
+    pub finished: VecDeque<OperationId>,
+    /// Decoding errors by key. These records are absent above, so that no controller acts on them.
+    pub unreadable: BTreeMap<String, String>,
+    /// The last restore of the store.
+    pub restored: Option<Restored>,
+    /// Names of disabled users.
+    pub disabled_users: BTreeSet<String>,
+}
+
+impl ResourceCache {
+    /// Builds the cache from a listing of the whole store.
+    pub fn of(listing: &Listing) -> Self {
+        let mut cache = Self { revision: listing.revision, ..Self::default() };
+        listing.entries.iter().for_each(|entry| cache.update(&entry.key, Some(entry)));
+        cache
+    }
+
+    /// Applies the changes of one revision.
+    pub(crate) fn apply(&mut self, batch: &Batch) {
+        for event in &batch.events {
+            match event {
+                Event::Put(entry) => self.update(&entry.key, Some(entry)),
+                Event::Delete { key } => self.update(key, None),
+            }
+        }
+        self.revision = batch.revision;
+    }
+
+    fn update(&mut self, key: &str, entry: Option<&Entry>) {
+        self.unreadable.remove(key);
+        if let (Err(error), Some(_)) = (self.try_update(key, entry), entry) {
+            tracing::error!(key, %error, "ignoring a corrupt record");
+            self.unreadable.insert(key.to_owned(), error.to_string());
+        }
+    }
+
+    fn try_update(&mut self, key: &str, entry: Option<&Entry>) -> Result {
+        match key.split_once('/') {
+            Some((DataCenterSpec::PLURAL, name)) => replace(&mut self.datacenters, name.parse()?, entry)?,
+            Some((ApplicationSpec::PLURAL, name)) => replace(&mut self.applications, name.parse()?, entry)?,
+            Some((UnitSpec::PLURAL, name)) => replace(&mut self.units, name.parse()?, entry)?,
+            Some((OperationSpec::PLURAL, name)) => {
+                let id: OperationId = name.parse()?;
+                replace(&mut self.operations, id.clone(), entry)?;
+                if self.operations.get(&id).is_some_and(|operation| operation.status.state.is_finished()) {
+                    self.operations.remove(&id);
+                    self.finished.push_back(id);
+                    self.finished.drain(..self.finished.len().saturating_sub(FINISHED_MAX));
+                }
+            }
+            Some((_, name)) if key.starts_with(users::PREFIX) => {
+                if entry.map(codec::decode::<User>).transpose()?.is_some_and(|user| user.value.disabled) {
+                    self.disabled_users.insert(name.to_owned());
+                } else {
+                    self.disabled_users.remove(name);
+                }
+            }
+            None if key == RESTORE_KEY => {
+                self.restored = entry.map(codec::decode).transpose()?.map(|stored| stored.value)
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+fn replace<I: Ord, K: Kind>(
+    map: &mut BTreeMap<I, dujiang_api::Object<K>>,
+    id: I,
+    entry: Option<&Entry>,
+) -> Result {
+    map.remove(&id);
+    if let Some(entry) = entry {
+        map.insert(id, resources::decode(entry)?);
+    }
+    Ok(())
+}

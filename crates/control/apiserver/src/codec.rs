@@ -1,0 +1,38 @@
+//! JSON encoding of store records.
+
+use dujiang_api::{Document, Revision};
+use dujiang_store::{Entry, Error, Result, Store};
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+/// A decoded record. The default stands for a missing one.
+#[derive(Debug, Clone, Default)]
+pub struct Stored<T> {
+    /// The content.
+    pub value: T,
+    /// Revision of the last write.
+    pub revision: Revision,
+}
+
+/// Reads a record.
+pub async fn read<T: DeserializeOwned>(store: &dyn Store, key: &str) -> Result<Option<Stored<T>>> {
+    store.get(key).await?.as_ref().map(decode).transpose()
+}
+
+/// Decodes a record.
+pub fn decode<T: DeserializeOwned>(entry: &Entry) -> Result<Stored<T>> {
+    match serde_json::from_slice(&entry.value) {
+        Ok(value) => Ok(Stored { value, revision: entry.revision }),
+        Err(error) => Err(Error::Corrupt { key: entry.key.clone(), detail: error.to_string() }),
+    }
+}
+
+/// Decodes a resource of any kind.
+pub(crate) fn document(entry: &Entry) -> Result<Document> {
+    Ok(decode::<Document>(entry)?.value.with_revision(entry.revision))
+}
+
+/// Encodes a record.
+pub fn encode(value: &impl Serialize) -> Result<Vec<u8>> {
+    serde_json::to_vec(value).map_err(|error| Error::Invalid { detail: error.to_string() })
+}

@@ -1,0 +1,178 @@
+//! The steps before every handler: authenticate, authorize, route writes to the leader, and audit.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::{FromRequestParts, MatchedPath, Path, Request, State};
+use axum::http::header;
+use axum::http::request::Parts;
+use axum::middleware::Next;
+use axum::response::Response;
+use dujiang_access::audit::{AuditEvent, STARTED, redact};
+use dujiang_access::{Action, AuditLevel};
+use dujiang_api::Code;
+use dujiang_store::Txn;
+use futures_util::StreamExt as _;
+use jiff::Timestamp;
+
+use crate::audit::{self, AuditContext};
+use crate::authn::sessions;
+use crate::authz::AuthzRequest;
+use crate::body::{self, AuthorizationPending};
+use crate::caller::Caller;
+use crate::error::{ApiError, ApiResult, ProblemCode, chain, not_leader};
+use crate::router::{Endpoint, Endpoints};
+use crate::state::App;
+use crate::{operations, proxy};
+
+/// How often an event stream checks that its session is still valid.
+const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// Actions that followers serve for any method. Compaction must work while a full store prevents an election.
+const FOLLOWER_ACTIONS: [Action; 10] = [
+    Action::AgentsReport,
+    Action::GatewaysReport,
+    Action::CertificatesIssue,
+    Action::StoreCompact,
+    Action::MetricsRead,
+    Action::AlertsSilence,
+    Action::SessionsCreate,
+    Action::SessionsDelete,
+    Action::PasswordsChange,
+    Action::SecondFactorsChange,
+];
+
+pub(crate) async fn filter(State(app): State<App>, request: Request, next: Next) -> ApiResult<Response> {
+    let Some(route) = request.extensions().get::<MatchedPath>().cloned() else {
+        return Ok(next.run(request).await);
+    };
+    let (mut parts, mut body) = request.into_parts();
+    let endpoint = app.extension::<Endpoints>().get(&(parts.method.clone(), route.as_str().to_owned()));
+    let Some(&Endpoint { mut action, deferred }) = endpoint else {
+        return Err(ApiError::new(Code::MethodNotAllowed, format!("{} {}", parts.method, parts.uri.path())));
+    };
+    let mut object = parts.uri.path().trim_start_matches("/v1/").to_owned();
+    let (mut kind, mut name) = path_target(&mut parts, route.as_str()).await?;
+    let Some(caller) = Caller::authenticate(&app, &parts, action).await? else {
+        return Ok(next.run(Request::from_parts(parts, body)).await);
+    };
+    // A workflow with its own action is authorized and audited as that action on its target.
+    if deferred && action == Action::OperationsCreate {
+        let bytes = body::read(body).await?;
+        if let Some((own, target)) = operations::action_for(&app, &bytes).filter(|(own, _)| *own != action) {
+            object = format!("{}/{}", target.kind, target.name);
+            (action, kind, name) = (own, target.kind, target.name);
+        }
+        body = bytes.into();
+    }
+    let event = audit::event(&caller.name, caller.via, caller.from, action, &object);
+    let authz = AuthzRequest { caller: caller.clone(), action, kind, name };
+    let authorized = match caller.check_credentials(&app, &parts, action) {
+        Ok(()) => authz.authorize_path(&app, deferred).await,
+        denied => denied,
+    };
+    if let Err(error) = authorized {
+        tracing::warn!(user = caller.name, %action, path = event.object, reason = error.0.detail, "request denied");
+        if action.audit_level() != AuditLevel::None && error.0.status < 500 {
+            audit_denial(&app, event, &error.0.code).await;
+        }
+        return Err(error);
+    }
+    if deferred {
+        parts.extensions.insert(AuthorizationPending);
+        parts.extensions.insert(authz);
+    }
+    parts.extensions.insert(caller.clone());
+    let request = Request::from_parts(parts, body);
+    if !request.method().is_safe() && !FOLLOWER_ACTIONS.contains(&action) && app.leader.term().is_none() {
+        // A client certificate cannot be forwarded, and a request is forwarded at most once.
+        if caller.has_certificate() || request.headers().contains_key(proxy::FROM) {
+            return Err(not_leader());
+        }
+        return proxy::to_leader(&app, caller.from, request).await;
+    }
+    let response = run_audited(&app, action, event, request, next).await?;
+    let media_type = response.headers().get(header::CONTENT_TYPE);
+    let is_stream = media_type.is_some_and(|value| value.as_bytes().starts_with(b"text/event-stream"));
+    Ok(match caller.session.filter(|_| is_stream) {
+        Some(session) => response.map(|body| {
+            Body::from_stream(body.into_data_stream().take_until(session_ended(app, session.token)))
+        }),
+        None => response,
+    })
+}
+
+/// The kind and name in a path, percent-decoded as for the handler, so that no other spelling bypasses a policy.
+async fn path_target(parts: &mut Parts, route: &str) -> ApiResult<(String, String)> {
+    let params = Path::<BTreeMap<String, String>>::from_request_parts(parts, &()).await;
+    let Path(mut params) = params.map_err(|error| ApiError::invalid(error.to_string()))?;
+    let kind = match route.strip_prefix("/v1/").and_then(|rest| rest.split('/').next()) {
+        Some("{kind}") => params.remove("kind"),
+        literal => literal.map(str::to_owned),
+    };
+    let name = params.remove("name").or_else(|| params.into_values().next());
+    Ok((kind.unwrap_or_default(), name.unwrap_or_default()))
+}
+
+/// Runs the handler with the auditing that the action requires.
+async fn run_audited(
+    app: &App,
+    action: Action,
+    mut event: AuditEvent,
+    request: Request,
+    next: Next,
+) -> ApiResult<Response> {
+    if matches!(action.audit_level(), AuditLevel::None | AuditLevel::Denied) {
+        return Ok(next.run(request).await);
+    }
+    if let Err(error) = app.audit_log.reserve(&event) {
+        audit_denial(app, event, &error.0.code).await;
+        return Err(error);
+    }
+    if action.audit_level() == AuditLevel::Change {
+        let (response, committed) = AuditContext::scope(event.clone(), next.run(request)).await;
+        if !committed {
+            app.audit_log.refund(&event);
+            if let Some(ProblemCode(code)) = response.extensions().get() {
+                audit_denial(app, event, code).await;
+            }
+        }
+        return Ok(response);
+    }
+    // The action changes no record, so its request body is audited before it starts.
+    let (parts, body) = request.into_parts();
+    let body = body::read(body).await?;
+    event.after = redact(serde_json::from_slice(&body).unwrap_or_default());
+    match app.audit_log.write(Txn::new(), AuditEvent { result: STARTED.to_owned(), ..event.clone() }).await {
+        Ok(_) => {}
+        // A full store accepts no audit entry until it is compacted.
+        Err(error) if action == Action::StoreCompact => {
+            tracing::warn!(error = chain(&error), "compacting without an audit entry")
+        }
+        Err(error) => return Err(ApiError::of_write(&error)),
+    }
+    let response = next.run(Request::from_parts(parts, body.into())).await;
+    if response.extensions().get().is_some_and(|ProblemCode(code)| *code == Code::Forbidden) {
+        audit_denial(app, event, Code::Forbidden.as_str()).await;
+    }
+    Ok(response)
+}
+
+/// Audits a failed request on a best-effort basis.
+async fn audit_denial(app: &App, event: AuditEvent, code: &str) {
+    let event = AuditEvent { result: code.to_owned(), ..event };
+    if app.audit_log.record_denial(&event)
+        && let Err(error) = app.audit_log.write(Txn::new(), event).await
+    {
+        tracing::error!(error = chain(&error), "cannot audit a denied request");
+    }
+}
+
+async fn session_ended(app: App, token: String) {
+    loop {
+        tokio::time::sleep(SESSION_CHECK_INTERVAL).await;
+        if let Ok(None) = sessions::lookup(app.audit_log.store(), &token, Timestamp::now()).await {
+            return;
+        }
+    }
+}

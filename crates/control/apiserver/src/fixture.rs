@@ -1,0 +1,38 @@
+//! Fixtures for unit tests: three data centers, one application and one unit.
+
+use dujiang_api::protocol::AgentReport;
+use dujiang_api::{DcId, Kind, Object, Resource, Revision};
+use serde_json::{Value, json};
+
+use crate::cache::ResourceCache;
+
+pub(crate) fn dc(name: &str) -> DcId {
+    DcId::new(name).unwrap()
+}
+
+/// An empty report from the agent of `a`.
+pub(crate) fn report(session: &str, sequence: u64) -> AgentReport {
+    let report = json!({"dc": "a", "session": session, "sequence": sequence, "units": {}, "instances": {}, "renew": {}});
+    serde_json::from_value(report).unwrap()
+}
+
+fn resource<K: Kind>(name: &str, spec: Value) -> Object<K> {
+    let spec: K = serde_json::from_value(spec).unwrap();
+    let status = spec.initial_status(jiff::Timestamp::UNIX_EPOCH);
+    Resource::new(name, spec, status).with_revision(Revision(1))
+}
+
+pub(crate) fn cache() -> ResourceCache {
+    let mut cache = ResourceCache { revision: Revision(10), ..ResourceCache::default() };
+    for (name, network) in [("a", "127.0.11.0/24"), ("b", "127.0.12.0/24"), ("c", "127.0.13.0/24")] {
+        let spec = json!({"region": "r", "network": network, "gateway": {"port": 8080, "threads": 1}});
+        cache.datacenters.insert(dc(name), resource(name, spec));
+    }
+    let all = ["a", "b", "c"];
+    let spec = json!({"command": "shop", "data_centers": all, "instances": 2, "port": 9000, "routes": []});
+    cache.applications.insert("shop".parse().unwrap(), resource("shop", spec));
+    let spec = json!({"application": "shop", "home": "a", "replicas": all, "slots": ["0-99"],
+        "durability": "synchronous", "port": 5401});
+    cache.units.insert("unit-1".parse().unwrap(), resource("unit-1", spec));
+    cache
+}

@@ -1,0 +1,145 @@
+//! Proxy for the reports that an application declares in `spec.reports`.
+//!
+//! Identical requests are coalesced and cached. The TTL grows with the query's duration, so database load does not
+//! depend on the number of viewers.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use axum::extract::{Path, Query, State};
+use axum::http::{HeaderMap, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
+use dujiang_api::app_report::{AppReport, ReportsSpec};
+use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::{Code, Problem};
+use dujiang_pki::{anonymous_http_client, read_token_file};
+use dujiang_service::lock;
+use reqwest::Url;
+
+use super::app_tokens;
+use crate::error::{ApiError, ApiResult, chain};
+use crate::proxy;
+use crate::state::{App, CONNECT_TIMEOUT};
+
+/// Longer than a gateway's own timeout, whose error is more specific.
+const TIMEOUT: Duration = Duration::from_secs(60);
+/// The TTL as a multiple of the query's duration.
+const TTL_FACTOR: u32 = 20;
+
+type Parameters = BTreeMap<String, String>;
+type Report = (StatusCode, HeaderMap, Bytes);
+/// The holder of the lock fetches the report while the others wait.
+type CacheSlot = Arc<tokio::sync::Mutex<Option<CachedReport>>>;
+
+/// Recent reports by application, path and parameters.
+#[derive(Clone, Default)]
+pub(crate) struct ReportCache(Arc<Mutex<BTreeMap<String, CacheSlot>>>);
+
+struct CachedReport {
+    result: ApiResult<Report>,
+    at: Instant,
+    duration: Duration,
+}
+
+impl CachedReport {
+    /// A failure is only shared with the requests that waited for it.
+    fn is_fresh(&self, requested_at: Instant) -> bool {
+        let succeeded = self.result.as_ref().is_ok_and(|(status, ..)| status.is_success());
+        requested_at <= self.at || succeeded && self.at.elapsed() < self.duration * TTL_FACTOR
+    }
+}
+
+impl ReportCache {
+    /// Returns the key's slot, and evicts stale slots without waiters.
+    fn slot(&self, key: String, now: Instant) -> CacheSlot {
+        let mut slots = lock(&self.0);
+        slots.retain(|_, slot| {
+            Arc::strong_count(slot) > 1
+                || slot.try_lock().is_ok_and(|slot| slot.iter().any(|cached| cached.is_fresh(now)))
+        });
+        Arc::clone(slots.entry(key).or_default())
+    }
+}
+
+/// Returns an application's report. It accepts the declared query parameters; `Age` gives its age in seconds.
+#[utoipa::path(get, path = "/v1/applications/{name}/reports/{report}", tag = "platform",
+    params(("name" = String, Path), ("report" = String, Path)), responses((status = 200, body = AppReport)))]
+pub(super) async fn get(
+    State(app): State<App>,
+    Path((name, report)): Path<(String, String)>,
+    query: Query<Parameters>,
+) -> ApiResult<Response> {
+    let (requested_at, parameters) = (Instant::now(), query.0);
+    let application = app.require::<ApplicationSpec>(&name).await?;
+    let undeclared =
+        || ApiError::new(Code::NotFound, format!("spec.reports of {name} declares no {report:?}"));
+    let reports = application.spec.reports.as_ref().ok_or_else(undeclared)?;
+    let item = reports.items.iter().find(|item| item.name == report).ok_or_else(undeclared)?;
+    if let Some(unknown) = parameters.keys().find(|parameter| !item.parameters.contains(parameter)) {
+        return Err(ApiError::invalid(format!(
+            "{unknown}: unknown parameter; {report} accepts {:?}",
+            item.parameters
+        )));
+    }
+    let slot =
+        app.extension::<ReportCache>().slot(format!("{name}{} {parameters:?}", item.path), requested_at);
+    let mut slot = slot.lock().await;
+    let cached = if let Some(cached) = slot.take().filter(|cached| cached.is_fresh(requested_at)) {
+        slot.insert(cached)
+    } else {
+        let (token, started) = (token(&app, &application, reports).await?, Instant::now());
+        let result = fetch(&app, &token, &item.path, &parameters).await;
+        slot.insert(CachedReport { result, at: Instant::now(), duration: started.elapsed() })
+    };
+    Ok(([(header::AGE, cached.at.elapsed().as_secs())], cached.result.clone()?).into_response())
+}
+
+/// The access token for reports. It is never returned to the caller.
+async fn token(app: &App, application: &Application, reports: &ReportsSpec) -> ApiResult<String> {
+    let Some(auth) = &application.spec.auth else {
+        return app_tokens::issue(app, application, &reports.token.request("dujiang-reports"));
+    };
+    let name = application.name();
+    let unavailable = |cause: &str| {
+        ApiError::new(Code::UnitUnavailable, format!("spec.auth.report_token_file of {name}: {cause}"))
+    };
+    let file = auth.report_token_file.clone().ok_or_else(|| unavailable("set it to read reports"))?;
+    let token = tokio::task::spawn_blocking(move || read_token_file(file.as_ref())).await;
+    token.map_err(ApiError::internal)?.map_err(|error| unavailable(&chain(&error)))
+}
+
+/// Requests the report from the first gateway that accepts a connection.
+async fn fetch(app: &App, token: &str, path: &str, parameters: &Parameters) -> ApiResult<Report> {
+    let client =
+        anonymous_http_client(app.trust.ca.certificate()).map_err(ApiError::internal)?.https_only(false);
+    let client =
+        client.connect_timeout(CONNECT_TIMEOUT).timeout(TIMEOUT).build().map_err(ApiError::internal)?;
+    let unavailable = |error: reqwest::Error| ApiError::new(Code::UnitUnavailable, chain(&error));
+    for dc in app.data_centers_nearest_first() {
+        let mut url = Url::parse(&dc.spec.gateway_url()).map_err(ApiError::internal)?;
+        url.set_path(path);
+        for (name, value) in parameters {
+            url.query_pairs_mut().append_pair(name, value);
+        }
+        match client.get(url).bearer_auth(token).send().await {
+            // Passed through, these statuses would mean that the caller's own session is invalid.
+            Ok(response) if matches!(response.status(), StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => {
+                let cause =
+                    response.json::<Problem>().await.map(|problem| problem.detail).unwrap_or_default();
+                let detail =
+                    format!("the application rejected the report token ({cause}); check its spec.auth");
+                return Err(ApiError::new(Code::UnitUnavailable, detail));
+            }
+            Ok(response) => {
+                let (status, headers) =
+                    (response.status(), proxy::select(response.headers(), &["content-type"]));
+                return Ok((status, headers, response.bytes().await.map_err(unavailable)?));
+            }
+            Err(error) if error.is_connect() => tracing::debug!(error = chain(&error), "gateway unreachable"),
+            Err(error) => return Err(unavailable(error)),
+        }
+    }
+    Err(ApiError::new(Code::UnitUnavailable, "no gateway is reachable; see `dujiang status`"))
+}

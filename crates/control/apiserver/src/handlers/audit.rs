@@ -1,0 +1,54 @@
+//! `GET /v1/audit`: queries the audit log.
+
+use axum::extract::{Query, State};
+use dujiang_access::api::AuditPage;
+use dujiang_access::audit::Entry;
+use serde::Deserialize;
+use utoipa::IntoParams;
+
+use crate::error::{ApiError, ApiResult};
+use crate::state::App;
+
+/// Maximum page size.
+const PAGE_MAX: usize = 1_000;
+/// Default page size.
+const PAGE: usize = 100;
+
+/// Filters and paging.
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct AuditQuery {
+    /// Only entries with a lower sequence number.
+    before: Option<u64>,
+    /// Page size, 1 to 1000.
+    limit: Option<usize>,
+    /// Filters by user.
+    user: Option<String>,
+    /// Filters by action, such as `operations.create`.
+    action: Option<String>,
+    /// Filters by result, such as `done` or an error code.
+    result: Option<String>,
+}
+
+/// Lists audit entries, newest first.
+#[utoipa::path(get, path = "/v1/audit", tag = "users", params(AuditQuery),
+    responses((status = 200, body = AuditPage)))]
+pub(super) async fn list(
+    State(app): State<App>,
+    Query(query): Query<AuditQuery>,
+) -> ApiResult<axum::Json<AuditPage>> {
+    let limit = query.limit.unwrap_or(PAGE);
+    if !(1..=PAGE_MAX).contains(&limit) {
+        return Err(ApiError::invalid(format!("limit: {limit} is not between 1 and {PAGE_MAX}")));
+    }
+    let is = |wanted: &Option<String>, value: &str| wanted.as_ref().is_none_or(|wanted| wanted == value);
+    let matches = |entry: &Entry| {
+        is(&query.user, &entry.user) && is(&query.action, &entry.action) && is(&query.result, &entry.result)
+    };
+    // The extra entry reveals whether there is a next page.
+    let mut items = app.audit_log.read(query.before, limit + 1, matches).await?;
+    let more = items.len() > limit;
+    items.truncate(limit);
+    let next = items.last().filter(|_| more).map(|last| last.seq);
+    Ok(axum::Json(AuditPage { items, next }))
+}

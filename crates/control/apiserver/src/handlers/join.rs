@@ -1,0 +1,181 @@
+//! `/v1/tokens` and `/v1/join`: single-use tokens with which a new host becomes a data center's agent.
+
+use std::iter;
+use std::time::{Duration, Instant};
+
+use axum::extract::{Extension, Path, State};
+use axum::http::StatusCode;
+use axum::response::{IntoResponse, Response};
+use dujiang_api::join::{JoinToken, JoinTokenList, JoinTokenRequest, JoinTokenResponse};
+use dujiang_api::operation::Join;
+use dujiang_api::platform::DataCenterSpec;
+use dujiang_api::protocol::{Certificate, JoinReply, JoinRequest};
+use dujiang_api::{Code, DcId, Revision, Scope};
+use dujiang_pki::{Peer, Role, SpiffeId};
+use dujiang_store::Txn;
+use jiff::Timestamp;
+use uuid::Uuid;
+
+use super::certificates::addresses;
+use crate::authz::UnauthorizedBody;
+use crate::body::Json;
+use crate::caller::{Caller, Operator};
+use crate::codec::{self, Stored};
+use crate::error::{ApiError, ApiResult};
+use crate::join_tokens::{self, Usage};
+use crate::operations;
+use crate::state::App;
+use crate::user_changes::approval_required;
+
+/// Maximum lifetime of a join token.
+const TTL_S_MAX: u32 = 7 * 24 * 60 * 60;
+/// Maximum number of stored tokens, including used and expired ones.
+const TOKENS_MAX: usize = 1_000;
+/// Number of random characters in a token's ID.
+const ID_LEN: usize = 12;
+
+/// Creates a join token. If four-eyes approval applies, it is unusable until approved.
+#[utoipa::path(post, path = "/v1/tokens", tag = "identities", request_body = JoinTokenRequest,
+    responses((status = 201, body = JoinTokenResponse),
+    (status = 409, description = "too many")))]
+pub(super) async fn create(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    body: UnauthorizedBody,
+) -> ApiResult<Response> {
+    let scope =
+        |body: &JoinTokenRequest| Ok(Scope { data_centers: [body.dc.clone()].into(), ..Scope::default() });
+    let body = body.authorize(&app, scope).await?;
+    if body.ttl_s == 0 || body.ttl_s > TTL_S_MAX {
+        return Err(ApiError::invalid(format!("ttl_s: must be between 1 and {TTL_S_MAX}")));
+    }
+    let _lock = app.write_lock.lock().await;
+    app.require::<DataCenterSpec>(body.dc.as_str()).await?;
+    let now = Timestamp::now();
+    prune(&app, now).await?;
+    let id = format!("t-{}", &Uuid::new_v4().simple().to_string()[..ID_LEN]);
+    let lifetime = Duration::from_secs(body.ttl_s.into());
+    let ca = &app.trust.ca;
+    let joiner = SpiffeId::joiner(ca.platform(), &body.dc, &id);
+    let joiner = joiner.map_err(ApiError::internal)?;
+    let signed = ca.sign_for(&body.request, &joiner, &[], lifetime);
+    let certificate = signed.map_err(|error| ApiError::invalid(format!("request: {error}")))?;
+    let expires_at = now + lifetime;
+    let mut approval = None;
+    if approval_required(&app, &caller.name).await? {
+        approval =
+            Some(operations::submit(&app, &caller, &Join { dc: body.dc.clone(), token: id.clone() }).await?);
+    }
+    let pending_approval = approval.as_ref().map(|submitted| submitted.response.operation.name().to_owned());
+    let (dc, created_by) = (body.dc, caller.name);
+    let token = JoinToken { id, dc, created_by, created_at: now, expires_at, pending_approval, used: None };
+    let txn = join_tokens::save(&token, Revision(0))?;
+    if let Some(mut submitted) = approval {
+        submitted.txn = txn;
+        submitted.commit(&app).await?;
+    } else {
+        app.commit(txn).await?;
+    }
+    tracing::warn!(token = token.id, dc = %token.dc, by = token.created_by, %expires_at, "join token created");
+    let certificate = Certificate { certificate, ca_certificate: ca.certificate().to_owned() };
+    let control = servers(&app, &token.dc);
+    Ok((StatusCode::CREATED, axum::Json(JoinTokenResponse { token, certificate, control })).into_response())
+}
+
+/// URLs of this server and, in a replicated control plane, of those in the other data centers.
+fn servers(app: &App, joining: &DcId) -> Vec<String> {
+    let cache = app.cache();
+    let others = cache.datacenters.iter().filter(|(dc, _)| app.store().is_shared() && *dc != joining);
+    let others = others
+        .map(|(_, data_center)| data_center.spec.control_address())
+        .filter(|other| *other != app.address);
+    iter::once(app.address).chain(others).map(|address| format!("https://{address}")).collect()
+}
+
+/// Lists join tokens.
+#[utoipa::path(get, path = "/v1/tokens", tag = "identities",
+    responses((status = 200, body = JoinTokenList)))]
+pub(super) async fn list(State(app): State<App>, _: Operator) -> ApiResult<axum::Json<JoinTokenList>> {
+    let mut items = read_all(&app).await?;
+    items.sort_by_key(|token| std::cmp::Reverse(token.created_at));
+    Ok(axum::Json(JoinTokenList { items }))
+}
+
+/// Revokes a join token.
+#[utoipa::path(delete, path = "/v1/tokens/{id}", tag = "identities", params(("id" = String, Path,)),
+    responses((status = 204)))]
+pub(super) async fn delete(
+    State(app): State<App>,
+    Operator(by): Operator,
+    Path(id): Path<String>,
+) -> ApiResult<StatusCode> {
+    let key = join_tokens::key(&id);
+    let revision = join_tokens::require(&app, &id).await?.revision;
+    app.commit(Txn::new().check(&*key, revision).delete(&*key)).await?;
+    tracing::warn!(token = id, by, "join token deleted");
+    Ok(StatusCode::NO_CONTENT)
+}
+
+/// Exchanges a join token for an agent certificate and the platform secret. Only the identical request can be
+/// repeated.
+#[utoipa::path(post, path = "/v1/join", tag = "identities", request_body = JoinRequest,
+    responses((status = 200, body = JoinReply)))]
+pub(super) async fn join(
+    State(app): State<App>,
+    Extension(peer): Extension<Peer>,
+    Json(body): Json<JoinRequest>,
+) -> ApiResult<axum::Json<JoinReply>> {
+    let forbidden = |reason: String| ApiError::new(Code::Forbidden, reason);
+    let presented = peer.name.subject().filter(|_| peer.name.role() == Role::Joiner).zip(peer.name.dc());
+    let (id, dc) = presented.ok_or_else(|| forbidden(format!("{} is not a join token", peer.name)))?;
+    let data_center = app.require::<DataCenterSpec>(dc.as_str()).await?.spec;
+    let Some(Stored { value: token, revision }) = codec::read(&**app.store(), &join_tokens::key(id)).await?
+    else {
+        return Err(forbidden(format!("token {id} does not exist; it may have been deleted")));
+    };
+    let now = Timestamp::now();
+    let agent = SpiffeId::in_dc(peer.name.platform(), dc, Role::Agent);
+    let ca = &app.trust.ca;
+    let signed = ca.sign(&body.request, &agent, &addresses(&data_center));
+    let certificate = signed.map_err(|error| ApiError::invalid(format!("request: {error}")))?;
+    let usage = join_tokens::check(&token, dc, &body.request, now).map_err(forbidden)?;
+    if usage == Usage::First {
+        // Two agents must never manage the same databases.
+        if is_agent_reporting(&app, dc) {
+            let detail =
+                format!("the agent of {dc} is still running; stop it before another host replaces it");
+            return Err(ApiError::new(Code::Rejected, detail));
+        }
+        // Commit before responding, so that the token works only once.
+        app.commit(join_tokens::save(&join_tokens::mark_used(token, &body.request, now), revision)?).await?;
+    }
+    tracing::warn!(token = id, %agent, again = usage == Usage::Repeated, "host joined");
+    let certificate = Certificate { certificate, ca_certificate: ca.certificate().to_owned() };
+    Ok(axum::Json(JoinReply { certificate, secret: app.trust.secret.clone() }))
+}
+
+fn is_agent_reporting(app: &App, dc: &DcId) -> bool {
+    let fresh = Duration::from_millis(app.timing.fresh_ms);
+    let observed = app.observed();
+    observed.agents.get(dc).is_some_and(|seen| Instant::now().saturating_duration_since(seen.at) < fresh)
+}
+
+/// Deletes tokens past their retention, and enforces the limit.
+async fn prune(app: &App, now: Timestamp) -> ApiResult<()> {
+    let all = read_all(app).await?;
+    let (expired, retained): (Vec<_>, Vec<_>) =
+        all.into_iter().partition(|token| join_tokens::is_past_retention(token, now));
+    for token in expired {
+        app.commit(Txn::new().delete(join_tokens::key(&token.id))).await?;
+    }
+    if retained.len() < TOKENS_MAX {
+        return Ok(());
+    }
+    let detail = format!("there are already {TOKENS_MAX} tokens; delete unused ones");
+    Err(ApiError::new(Code::Rejected, detail))
+}
+
+async fn read_all(app: &App) -> ApiResult<Vec<JoinToken>> {
+    let listing = app.store().list(join_tokens::PREFIX).await?;
+    listing.entries.iter().map(|entry| Ok(codec::decode(entry)?.value)).collect()
+}

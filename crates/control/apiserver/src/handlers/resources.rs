@@ -1,0 +1,210 @@
+//! The generic resource API: discovery, schemas, list, get, put and delete for every registered kind.
+
+use axum::Json;
+use axum::extract::{Extension, Path, Query, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use dujiang_access::Action;
+use dujiang_api::discovery::Discovery;
+use dujiang_api::operation::{Delete, OperationResponse, OperationSpec};
+use dujiang_api::resource::ResourceList;
+use dujiang_api::selector::Selector;
+use dujiang_api::{Code, Document, DynKind, Kind};
+use serde::Deserialize;
+use serde_json::Value;
+use utoipa::IntoParams;
+
+use crate::admission::{self, AdmissionRequest};
+use crate::authz::UnauthorizedBody;
+use crate::caller::Caller;
+use crate::error::{ApiError, ApiResult};
+use crate::precondition::{Precondition, WriteQuery, resource_response};
+use crate::state::App;
+use crate::{codec, deletion, operations};
+
+/// Maximum page size, which keeps a page below a few MiB.
+const PAGE_MAX: usize = 500;
+/// Attempts of a write that races with a controller's status updates.
+const WRITE_ATTEMPTS: usize = 8;
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+pub(super) struct ListQuery {
+    /// Label selector: comma-separated `key=value`, `key!=value`, `key` or `!key`.
+    selector: Option<String>,
+    /// Page size, 1 to 500.
+    limit: Option<usize>,
+    /// The previous page's `next`.
+    after: Option<String>,
+}
+
+pub(super) fn parse_selector(text: Option<&str>) -> ApiResult<Selector> {
+    text.unwrap_or_default().parse().map_err(|error| ApiError::invalid(format!("selector: {error}")))
+}
+
+/// Lists the resource kinds.
+#[utoipa::path(get, path = "/v1/api-resources", tag = "resources", responses((status = 200, body = Discovery)))]
+pub(super) async fn discovery(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+) -> ApiResult<Json<Discovery>> {
+    // Evaluating the policies for every kind must not block lease renewals.
+    let build = tokio::task::spawn_blocking(move || {
+        let (mut discovery, policies) = (app.kinds.discovery(), app.policies.get());
+        for DynKind { info, access, .. } in app.kinds.iter() {
+            let allowed = [Action::ResourcesRead, Action::ResourcesWrite, Action::ResourcesDelete]
+                .iter()
+                .filter(|action| {
+                    policies
+                        .authorize_any_scope(&caller.name, &caller.grants, **action, &info.plural, *access)
+                        .is_ok()
+                });
+            discovery.allowed_actions.insert(info.plural.clone(), allowed.map(Action::to_string).collect());
+        }
+        discovery
+    });
+    build.await.map(Json).map_err(ApiError::internal)
+}
+
+/// Returns the JSON Schema of a kind.
+#[utoipa::path(get, path = "/v1/schemas/{kind}", tag = "resources", params(("kind" = String, Path)),
+    responses((status = 200, body = Value)))]
+pub(super) async fn schema(State(app): State<App>, Path(kind): Path<String>) -> ApiResult<Json<Value>> {
+    Ok(Json(app.kind(&kind)?.json_schema()))
+}
+
+/// Lists the resources of a kind, ordered by name.
+#[utoipa::path(get, path = "/v1/{kind}", tag = "resources", params(("kind" = String, Path), ListQuery),
+    responses((status = 200, body = ref("#/components/schemas/ResourceList"))))]
+pub(super) async fn list(
+    State(app): State<App>,
+    Path(kind): Path<String>,
+    Query(query): Query<ListQuery>,
+) -> ApiResult<Json<ResourceList>> {
+    let (kind, selector) = (app.kind(&kind)?, parse_selector(query.selector.as_deref())?);
+    let limit = query.limit.unwrap_or(PAGE_MAX);
+    if !(1..=PAGE_MAX).contains(&limit) {
+        return Err(ApiError::invalid(format!("limit: {limit} is not between 1 and {PAGE_MAX}")));
+    }
+    let listing = app.store().list(&kind.key("")).await?;
+    let after = kind.key(&query.after.unwrap_or_default());
+    let documents = listing.entries.iter().filter(|entry| entry.key > after).map(codec::document);
+    let mut matching =
+        documents.filter(|result| !matches!(result, Ok(item) if !selector.matches(&item.metadata.labels)));
+    let items: Vec<Document> = matching.by_ref().take(limit).collect::<Result<_, _>>()?;
+    let next = matching.next().and(items.last()).map(|last| last.name().to_owned());
+    Ok(Json(ResourceList { revision: listing.revision, items, next }))
+}
+
+/// Lists operations, ordered by name.
+// `POST /v1/operations` shadows the generic route.
+#[utoipa::path(get, path = "/v1/operations", tag = "operations", params(ListQuery),
+    responses((status = 200, body = ref("#/components/schemas/ResourceList"))))]
+pub(super) async fn list_operations(
+    app: State<App>,
+    query: Query<ListQuery>,
+) -> ApiResult<Json<ResourceList>> {
+    list(app, Path(OperationSpec::PLURAL.to_owned()), query).await
+}
+
+/// Reads a resource.
+#[utoipa::path(get, path = "/v1/{kind}/{name}", tag = "resources",
+    params(("kind" = String, Path), ("name" = String, Path)),
+    responses((status = 200, body = ref("#/components/schemas/Resource"), headers(("ETag" = String)))))]
+pub(super) async fn get(
+    State(app): State<App>,
+    Path((plural, name)): Path<(String, String)>,
+) -> ApiResult<Response> {
+    let kind = app.kind(&plural)?;
+    let entry =
+        app.entry(&plural, &name).await?.ok_or_else(|| ApiError::not_found(&kind.info.kind, &name))?;
+    Ok(resource_response(StatusCode::OK, &codec::document(&entry)?))
+}
+
+/// Creates a resource or replaces its spec. Omitted labels, owners and finalizers are kept.
+#[utoipa::path(put, path = "/v1/{kind}/{name}", tag = "resources",
+    params(("kind" = String, Path), ("name" = String, Path), WriteQuery,
+        ("If-Match" = Option<String>, Header, description = "The expected ETag, or *"),
+        ("If-None-Match" = Option<String>, Header, description = "* to only create")),
+    request_body = ref("#/components/schemas/ResourceInput"), responses(
+    (status = 200, body = ref("#/components/schemas/Resource"), description = "Updated or unchanged"),
+    (status = 201, body = ref("#/components/schemas/Resource"), description = "Created")))]
+pub(super) async fn put(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Path((plural, name)): Path<(String, String)>,
+    Query(query): Query<WriteQuery>,
+    headers: HeaderMap,
+    body: UnauthorizedBody,
+) -> ApiResult<Response> {
+    let kind = app.kind(&plural)?;
+    if !kind.info.writable {
+        return Err(ApiError::new(Code::MethodNotAllowed, format!("{plural} cannot be written with PUT")));
+    }
+    write(&app, &caller, kind, &name, Some(&body.for_admission()?), &headers, query.dry_run).await
+}
+
+/// Deletes a resource that no other depends on.
+#[utoipa::path(delete, path = "/v1/{kind}/{name}", tag = "resources",
+    params(("kind" = String, Path), ("name" = String, Path), WriteQuery,
+        ("If-Match" = Option<String>, Header, description = "The expected ETag, or *")), responses(
+    (status = 200, body = ref("#/components/schemas/Resource"), description = "Waiting for finalizers"),
+    (status = 202, body = OperationResponse, description = "Awaiting approval"),
+    (status = 204, description = "Deleted")))]
+pub(super) async fn delete(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Path((plural, name)): Path<(String, String)>,
+    Query(query): Query<WriteQuery>,
+    headers: HeaderMap,
+) -> ApiResult<Response> {
+    write(&app, &caller, app.kind(&plural)?, &name, None, &headers, query.dry_run).await
+}
+
+/// Admits and commits a put, or a deletion if `input` is `None`. The store layer adds the audit entry.
+async fn write(
+    app: &App,
+    caller: &Caller,
+    kind: &DynKind,
+    name: &str,
+    input: Option<&Value>,
+    headers: &HeaderMap,
+    dry_run: bool,
+) -> ApiResult<Response> {
+    let precondition = Precondition::of(headers)?;
+    let _lock = app.write_lock.lock().await;
+    for _ in 0..WRITE_ATTEMPTS {
+        let old = app.document(kind, name).await?;
+        if old.is_none() && input.is_none() {
+            return Err(ApiError::not_found(&kind.info.kind, name));
+        }
+        precondition.check(old.as_ref().map(|old| old.metadata.revision))?;
+        let mut request =
+            AdmissionRequest { caller, kind, name, old, new: None, input, needs_approval: false };
+        admission::admit(app, &mut request).await?;
+        let AdmissionRequest { old, new, needs_approval, .. } = request;
+        if needs_approval {
+            let params = Delete { kind: kind.info.plural.clone(), object: name.to_owned() };
+            let submitted = operations::submit(app, caller, &params).await?;
+            let response = if dry_run { submitted.response } else { submitted.commit(app).await? };
+            return Ok((StatusCode::ACCEPTED, Json(response)).into_response());
+        }
+        let new = new.or_else(|| old.clone().map(deletion::mark));
+        let mut new = new.ok_or_else(|| ApiError::new(Code::Internal, "admission produced no resource"))?;
+        if !dry_run && (old.as_ref() != Some(&new) || deletion::is_complete(&new)) {
+            match app.commit(deletion::store_or_remove(kind, &new)?).await {
+                Err(error) if error.0.code == Code::RevisionConflict => continue,
+                result => new.metadata.revision = result?,
+            }
+        }
+        return Ok(match old {
+            None => resource_response(StatusCode::CREATED, &new),
+            Some(_) if input.is_none() && deletion::is_complete(&new) => {
+                StatusCode::NO_CONTENT.into_response()
+            }
+            Some(_) => resource_response(StatusCode::OK, &new),
+        });
+    }
+    Err(ApiError::new(Code::RevisionConflict, format!("{} keeps changing; try again", kind.key(name))))
+}

@@ -1,0 +1,79 @@
+//! `/v1/session/second-factor`: TOTP enrollment. A user can replace the factor; only an administrator's reset
+//! removes it.
+
+use axum::extract::{Extension, State};
+use dujiang_access::Action;
+use dujiang_access::api::{RecoveryCodes, TotpSetup};
+use dujiang_access::audit::AuthMethod;
+use dujiang_access::totp::Secret;
+use dujiang_api::Code;
+use jiff::Timestamp;
+use serde::Deserialize;
+use utoipa::ToSchema;
+
+use super::sessions::{Attempt, no_session};
+use crate::authn::factors;
+use crate::body::Json;
+use crate::caller::Caller;
+use crate::error::{ApiError, ApiResult};
+use crate::state::App;
+
+/// Body of `POST /v1/session/second-factor`.
+#[derive(Deserialize, ToSchema)]
+pub(super) struct TotpEnrollment {
+    /// The caller's password.
+    #[schema(format = Password)]
+    password: String,
+    /// A TOTP or recovery code of the current factor, if there is one.
+    #[serde(default)]
+    code: String,
+    /// The new secret.
+    #[schema(value_type = String)]
+    secret: Secret,
+    /// A TOTP code for the new secret.
+    new_code: String,
+}
+
+/// Generates a TOTP secret.
+#[utoipa::path(get, path = "/v1/session/second-factor", tag = "users",
+    responses((status = 200, body = TotpSetup)))]
+pub(super) async fn generate(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+) -> ApiResult<axum::Json<TotpSetup>> {
+    caller.session.as_ref().ok_or_else(no_session)?;
+    let secret = factors::new_secret();
+    let uri = secret.uri(app.trust.ca.platform().as_str(), &caller.name);
+    Ok(axum::Json(TotpSetup { secret: secret.into(), uri }))
+}
+
+/// Enrolls or replaces the caller's second factor.
+#[utoipa::path(post, path = "/v1/session/second-factor", tag = "users", request_body = TotpEnrollment, responses(
+    (status = 200, body = RecoveryCodes)))]
+pub(super) async fn enroll(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Json(request): Json<TotpEnrollment>,
+) -> ApiResult<axum::Json<RecoveryCodes>> {
+    caller.session.as_ref().ok_or_else(no_session)?;
+    let attempt = Attempt {
+        action: Action::SecondFactorsChange,
+        name: caller.name,
+        from: caller.from,
+        via: AuthMethod::Password,
+        known_device: true,
+    };
+    let permit = app.hasher.acquire().await?;
+    attempt.check(&app, &permit, request.password).await?;
+    let consumed = attempt.consume_code(&app, &request.code).await?;
+    let replaced =
+        factors::replace(consumed, &attempt.name, request.secret, &request.new_code, Timestamp::now())?;
+    let (txn, recovery_codes) = replaced.ok_or_else(|| {
+        ApiError::new(
+            Code::CodeInvalid,
+            "new_code does not match the secret; check the authenticator's clock",
+        )
+    })?;
+    attempt.commit(&app, txn).await?;
+    Ok(axum::Json(RecoveryCodes { recovery_codes }))
+}

@@ -1,0 +1,316 @@
+//! `/v1/session`: login, logout and password changes, with lockout and auditing. Followers serve these routes
+//! too.
+
+use std::collections::BTreeSet;
+use std::net::IpAddr;
+
+use axum::extract::{Extension, State};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use dujiang_access::api::Session;
+use dujiang_access::audit::{AuditEvent, AuthMethod, DONE};
+use dujiang_access::lockout::LoginFailures;
+use dujiang_access::{Action, Grant, password};
+use dujiang_api::Code;
+use dujiang_api::ids::check_name;
+use dujiang_store::{Txn, TxnOutcome};
+use jiff::Timestamp;
+use serde::Deserialize;
+use utoipa::ToSchema;
+use uuid::Uuid;
+
+use crate::audit;
+use crate::authn::devices;
+use crate::authn::factors::{self, CodeCheck};
+use crate::authn::passwords::HashPermit;
+use crate::authn::sessions::{self, ActiveSession};
+use crate::authn::users::{self, User};
+use crate::body::Json;
+use crate::caller::Caller;
+use crate::codec::{self, Stored};
+use crate::error::{ApiError, ApiResult};
+use crate::state::App;
+use dujiang_service::http::ClientAddr;
+
+/// How long login failures are stored after the last one.
+const FAILURE_RETENTION: std::time::Duration = std::time::Duration::from_secs(24 * 60 * 60);
+
+/// Login credentials.
+#[derive(Deserialize, ToSchema)]
+pub(super) struct Credentials {
+    user: String,
+    #[schema(format = Password)]
+    password: String,
+    /// A TOTP or recovery code, if the user has a second factor.
+    #[serde(default)]
+    code: String,
+}
+
+/// The current and the new password.
+#[derive(Deserialize, ToSchema)]
+pub(super) struct NewPassword {
+    #[schema(format = Password)]
+    old: String,
+    #[schema(format = Password)]
+    new: String,
+}
+
+/// Signs in.
+#[utoipa::path(post, path = "/v1/session", tag = "users", request_body = Credentials, responses(
+    (status = 200, body = Session, headers(("Set-Cookie" = String, description = "the session"))), (status = 401, description = "invalid credentials"),
+    (status = 429, description = "too many failures; `Retry-After` says when to try again")))]
+pub(super) async fn login(
+    State(app): State<App>,
+    Extension(ClientAddr(from)): Extension<ClientAddr>,
+    headers: HeaderMap,
+    Json(request): Json<Credentials>,
+) -> ApiResult<Response> {
+    let name = request.user.trim().to_owned();
+    let device_user = devices::user_of(app.audit_log.store(), &app.trust.secret, &headers).await?;
+    let known_device = device_user.as_ref() == Some(&name);
+    let attempt =
+        Attempt { action: Action::SessionsCreate, name, from, via: AuthMethod::Password, known_device };
+    let permit = app.hasher.acquire().await?;
+    let user = attempt.check(&app, &permit, request.password).await?;
+    let consumed = attempt.consume_code(&app, &request.code).await?;
+    let now = Timestamp::now();
+    let audit_log = &app.audit_log;
+    let (txn, active) = sessions::create(audit_log.store(), consumed, &attempt.name, user, now).await?;
+    let txn = txn.delete(users::failures_key(&attempt.name, known_device));
+    attempt.commit(&app, txn).await?;
+    tracing::info!(user = attempt.name, %from, "login succeeded");
+    login_response(&app, &active).await
+}
+
+/// Returns the caller's identity and permissions.
+#[utoipa::path(get, path = "/v1/session", tag = "users",
+    responses((status = 200, body = Session)))]
+pub(super) async fn get(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+) -> ApiResult<axum::Json<Session>> {
+    let Caller { name, grants, session: active, .. } = caller;
+    Ok(axum::Json(session(&app, &name, grants, active.as_ref()).await?))
+}
+
+/// Signs out.
+#[utoipa::path(delete, path = "/v1/session", tag = "users",
+    responses((status = 204)))]
+pub(super) async fn logout(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+) -> ApiResult<(StatusCode, HeaderMap)> {
+    let active = caller.session.as_ref().ok_or_else(no_session)?;
+    let attempt = Attempt {
+        action: Action::SessionsDelete,
+        name: caller.name.clone(),
+        from: caller.from,
+        via: AuthMethod::Session,
+        known_device: true,
+    };
+    attempt.commit(&app, Txn::new().delete(sessions::key(&active.token))).await?;
+    Ok((StatusCode::NO_CONTENT, with_cookies(&[sessions::cookie("")])))
+}
+
+/// Changes the caller's password, ends all other sessions and issues a new cookie.
+#[utoipa::path(post, path = "/v1/session/password", tag = "users", request_body = NewPassword, responses(
+    (status = 200, body = Session), (status = 422, description = "the new one is too weak")))]
+pub(super) async fn change_password(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Json(request): Json<NewPassword>,
+) -> ApiResult<Response> {
+    let active = caller.session.as_ref().ok_or_else(no_session)?;
+    let attempt = Attempt {
+        action: Action::PasswordsChange,
+        name: caller.name.clone(),
+        from: caller.from,
+        via: AuthMethod::Password,
+        known_device: true,
+    };
+    let weak = |reason: password::PasswordError| ApiError::new(Code::PasswordWeak, reason.to_string());
+    if request.old == request.new {
+        return Err(weak(password::PasswordError::Same));
+    }
+    password::validate(&attempt.name, &request.new).map_err(weak)?;
+    let permit = app.hasher.acquire().await?;
+    let Stored { value: user, revision } = attempt.check(&app, &permit, request.old).await?;
+    let password = permit.hash(request.new).await?;
+    let user = User { password, must_change: false, activated: true, generation: Uuid::new_v4(), ..user };
+    let key = users::key(&attempt.name);
+    let txn = Txn::new().check(&*key, revision).put(key, codec::encode(&user)?);
+    let txn = txn.delete(sessions::key(&active.token)).delete(users::failures_key(&attempt.name, true));
+    let user = Stored { value: user, revision };
+    let store = app.audit_log.store();
+    let (txn, active) = sessions::create(store, txn, &attempt.name, user, Timestamp::now()).await?;
+    attempt.commit(&app, txn).await?;
+    login_response(&app, &active).await
+}
+
+/// An authentication attempt.
+pub(super) struct Attempt {
+    pub(super) action: Action,
+    pub(super) name: String,
+    pub(super) from: IpAddr,
+    pub(super) via: AuthMethod,
+    /// Whether it comes from the user's session or from a browser with the user's device cookie.
+    pub(super) known_device: bool,
+}
+
+impl Attempt {
+    /// Verifies the password, subject to lockout. Holding the hash permit limits parallel guesses.
+    pub(super) async fn check(
+        &self,
+        app: &App,
+        permit: &HashPermit,
+        password: String,
+    ) -> ApiResult<Stored<User>> {
+        let store = app.audit_log.store();
+        let is_name = check_name(&self.name).is_ok();
+        let failures =
+            if is_name { Some(users::failures(store, &self.name, self.known_device).await?) } else { None };
+        self.check_lockout(app, failures.as_ref().map(|failures| failures.value)).await?;
+        let user = if is_name { users::get(store, &self.name).await? } else { None };
+        // Service accounts and OIDC users may have no password.
+        let hash = user.as_ref().map(|user| &user.value.password).filter(|hash| !hash.is_empty()).cloned();
+        let matches = permit.verify(password, hash).await?;
+        if let Some(user) = user.filter(|user| matches && !user.value.disabled) {
+            return Ok(user);
+        }
+        self.fail(app, failures, Code::InvalidCredentials).await?;
+        Err(ApiError::new(Code::InvalidCredentials, "check the user name and password"))
+    }
+
+    /// Fails if the user name is locked out, or if the address is throttled and the device is unknown.
+    pub(super) async fn check_lockout(&self, app: &App, failures: Option<LoginFailures>) -> ApiResult<()> {
+        let now = Timestamp::now();
+        let locked = failures.and_then(|failures| failures.locked_until(now));
+        let throttled = app.limits.login_retry_after(self.from, now).filter(|_| !self.known_device);
+        let Some(wait) = locked.map(|until| until.duration_since(now)).max(throttled) else { return Ok(()) };
+        self.deny(app, Txn::new(), Code::SessionLocked).await?;
+        let seconds = u32::try_from(wait.as_secs() + 1).unwrap_or(u32::MAX);
+        Err(ApiError::retry_after(seconds, Code::SessionLocked, format!("try again in {seconds} s")))
+    }
+
+    /// Returns the transaction that consumes a second-factor code. Call it only after [`Self::check`], so
+    /// that the factor's existence is not revealed.
+    pub(super) async fn consume_code(&self, app: &App, code: &str) -> ApiResult<Txn> {
+        let store = app.audit_log.store();
+        match factors::verify(store, &self.name, code, Timestamp::now()).await? {
+            CodeCheck::Valid(txn) => Ok(txn),
+            // Not counted as a failure, but audited: it may indicate a stolen password.
+            CodeCheck::Missing => {
+                self.deny(app, Txn::new(), Code::CodeRequired).await?;
+                Err(ApiError::new(Code::CodeRequired, "send a TOTP or recovery code as `code`"))
+            }
+            CodeCheck::Invalid => {
+                let failures = users::failures(store, &self.name, self.known_device).await?;
+                self.fail(app, Some(failures), Code::CodeInvalid).await?;
+                Err(ApiError::new(
+                    Code::CodeInvalid,
+                    "the code is wrong or already used; wait for the next one",
+                ))
+            }
+        }
+    }
+
+    /// Counts and audits a failure.
+    pub(super) async fn fail(
+        &self,
+        app: &App,
+        failures: Option<Stored<LoginFailures>>,
+        reason: Code,
+    ) -> ApiResult<()> {
+        let now = Timestamp::now();
+        if !self.known_device {
+            app.limits.record_login_failure(self.from, now);
+        }
+        let mut txn = Txn::new();
+        if let Some(Stored { value, revision }) = failures {
+            let key = users::failures_key(&self.name, self.known_device);
+            let lease = app.audit_log.store().grant(FAILURE_RETENTION).await?;
+            txn = txn.check(&*key, revision).put_leased(key, codec::encode(&value.with_failure(now))?, lease);
+        }
+        tracing::warn!(user = self.loggable_name(), from = %self.from, %reason, "login failed");
+        self.deny(app, txn, reason).await
+    }
+
+    /// Commits the transaction with its audit entry.
+    pub(super) async fn commit(&self, app: &App, txn: Txn) -> ApiResult<()> {
+        let (audit_log, event) = (&app.audit_log, self.audit_event(DONE));
+        // Logout is exempt from the audit quota.
+        if self.action != Action::SessionsDelete {
+            audit_log.reserve(&event)?;
+        }
+        require_commit(audit_log.write(txn, event).await)
+    }
+
+    /// Commits the effects of a denial, with an audit entry if the quota allows.
+    async fn deny(&self, app: &App, txn: Txn, reason: Code) -> ApiResult<()> {
+        let (audit_log, event) = (&app.audit_log, self.audit_event(reason.as_str()));
+        let within_quota = audit_log.record_denial(&event);
+        require_commit(if within_quota {
+            audit_log.write(txn, event).await
+        } else {
+            audit_log.store().transact(txn).await
+        })
+    }
+
+    fn audit_event(&self, result: &str) -> AuditEvent {
+        let event = audit::event(&self.loggable_name(), self.via, self.from, self.action, "session");
+        AuditEvent { result: result.to_owned(), ..event }
+    }
+
+    /// Hides invalid user names, which may be mistyped passwords.
+    fn loggable_name(&self) -> String {
+        if check_name(&self.name).is_ok() { self.name.clone() } else { "?".to_owned() }
+    }
+}
+
+fn require_commit(outcome: dujiang_store::Result<TxnOutcome>) -> ApiResult<()> {
+    match outcome.map_err(|error| ApiError::of_write(&error))? {
+        TxnOutcome::Committed(_) => Ok(()),
+        TxnOutcome::Conflict { .. } => {
+            Err(ApiError::new(Code::RevisionConflict, "a concurrent login changed this user; try again"))
+        }
+    }
+}
+
+pub(super) fn no_session() -> ApiError {
+    ApiError::new(Code::NotFound, "a certificate has no session and no password")
+}
+
+pub(super) async fn login_response(app: &App, active: &ActiveSession) -> ApiResult<Response> {
+    let session = session(app, &active.name, active.grants(), Some(active)).await?;
+    let browser = devices::cookie(&app.trust.secret, &active.name, &active.user.value);
+    Ok((with_cookies(&[sessions::cookie(&active.token), browser]), axum::Json(session)).into_response())
+}
+
+fn with_cookies(cookies: &[String]) -> HeaderMap {
+    let values = cookies.iter().filter_map(|cookie| HeaderValue::from_str(cookie).ok());
+    values.map(|value| (header::SET_COOKIE, value)).collect()
+}
+
+async fn session(
+    app: &App,
+    name: &str,
+    roles: BTreeSet<Grant>,
+    active: Option<&ActiveSession>,
+) -> ApiResult<Session> {
+    let (policies, user, grants) = (app.policies.get(), name.to_owned(), roles.clone());
+    // Evaluating every action takes tens of milliseconds, which must not block lease renewals.
+    let allowed = tokio::task::spawn_blocking(move || policies.allowed_actions(&user, &grants)).await;
+    let allowed = allowed.map_err(|error| {
+        ApiError::new(Code::Internal, format!("cannot evaluate the permissions of {name}: {error}"))
+    })?;
+    let second_factor = active.is_some() && factors::exists(app.audit_log.store(), name).await?;
+    Ok(Session {
+        user: name.to_owned(),
+        roles,
+        csrf: active.map(|active| sessions::csrf(&active.token)).unwrap_or_default(),
+        expires_at: active.map(|active| active.session.expires_at),
+        must_change_password: active.is_some_and(|active| active.user.value.must_change),
+        second_factor,
+        allowed_actions: allowed.into_iter().map(|action| action.to_string()).collect(),
+    })
+}

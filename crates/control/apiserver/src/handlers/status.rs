@@ -1,0 +1,81 @@
+//! Health probes and the platform status.
+
+use std::time::Duration;
+
+use axum::Extension;
+use axum::extract::{Query, State};
+use axum::response::Response;
+use axum::response::sse::Event;
+use dujiang_api::Code;
+use dujiang_api::status::Status;
+use dujiang_service::http::Disconnect;
+use serde::Deserialize;
+
+use crate::error::{ApiError, ApiResult, store_unreachable};
+use crate::state::App;
+use crate::status;
+use crate::stream::{Closed, respond};
+
+/// Store timeout of the readiness probe.
+const READY_TIME_MAX: Duration = Duration::from_secs(1);
+
+/// The key that the readiness probe reads. It need not exist.
+const READY_KEY: &str = "readyz";
+
+/// Liveness probe.
+#[utoipa::path(get, path = "/healthz", tag = "platform", responses((status = 200, body = String)))]
+pub(super) async fn healthz() -> &'static str {
+    "ok\n"
+}
+
+/// Readiness probe: checks that the store responds.
+#[utoipa::path(get, path = "/readyz", tag = "platform",
+    responses((status = 200, body = String)))]
+pub(super) async fn readyz(State(app): State<App>) -> ApiResult<&'static str> {
+    match tokio::time::timeout(READY_TIME_MAX, app.store().get(READY_KEY)).await {
+        Ok(response) => response.map(|_| "ready\n").map_err(ApiError::from),
+        Err(_) => Err(ApiError::new(Code::StoreUnavailable, "the store did not respond within 1 s")),
+    }
+}
+
+/// Query parameters of `GET /v1/status`.
+#[derive(Debug, Deserialize)]
+pub(super) struct StatusQuery {
+    /// Accepts the last known status, which may be stale.
+    #[serde(default)]
+    last: bool,
+}
+
+/// Returns the platform status. A server that has lost its store responds with 503, unless `last` is set.
+#[utoipa::path(get, path = "/v1/status", tag = "platform", params(("last" = Option<bool>, Query)),
+    responses((status = 200, body = Status)))]
+pub(super) async fn status(
+    State(app): State<App>,
+    Query(query): Query<StatusQuery>,
+) -> ApiResult<axum::Json<Status>> {
+    if !query.last && !app.leader.is_store_reachable() {
+        return Err(store_unreachable());
+    }
+    Ok(axum::Json(status::status(&app)))
+}
+
+/// Streams `status` events: one immediately, then about one per second.
+#[utoipa::path(get, path = "/v1/status/watch", tag = "platform", responses(
+    (status = 200, body = Object, content_type = "text/event-stream")))]
+pub(super) async fn watch_status(
+    State(app): State<App>,
+    Extension(disconnect): Extension<Disconnect>,
+) -> ApiResult<Response> {
+    let mut snapshots = app.status_json.subscribe();
+    app.status_wake.notify_one();
+    respond(&app, disconnect, |sender| async move {
+        loop {
+            tokio::select! {
+                changed = snapshots.changed() => changed.map_err(|_| Closed)?,
+                () = sender.closed() => return Err(Closed),
+            }
+            let text = snapshots.borrow_and_update().clone();
+            sender.send(Event::default().event("status").data(text)).await?;
+        }
+    })
+}

@@ -1,0 +1,33 @@
+//! `/v1/store`: backup and compaction of the control store.
+
+use axum::extract::State;
+use axum::http::StatusCode;
+use dujiang_store::backup::Snapshot;
+
+use crate::caller::Operator;
+use crate::error::{ApiError, ApiResult};
+use crate::state::App;
+use crate::store_size;
+
+/// Returns all unleased entries at one revision.
+#[utoipa::path(get, path = "/v1/store/backup", tag = "platform",
+    responses((status = 200, body = Object)))]
+pub(super) async fn backup(State(app): State<App>, _: Operator) -> ApiResult<axum::Json<Snapshot>> {
+    let listing = app.store().list("").await?;
+    let content = Snapshot::of(&listing).map_err(ApiError::internal)?;
+    Ok(axum::Json(content))
+}
+
+/// Discards history, defragments all members and clears etcd's alarms. Watches must restart.
+#[utoipa::path(post, path = "/v1/store/compact", tag = "platform",
+    responses((status = 204)))]
+pub(super) async fn compact(State(app): State<App>, _: Operator) -> ApiResult<StatusCode> {
+    let store = app.store();
+    let before = store.size().await?;
+    store.compact(store.revision().await?).await?;
+    store.reclaim().await?;
+    store_size::measure(&app).await?;
+    let after = store.size().await?;
+    tracing::warn!(before_bytes = before.bytes, after_bytes = after.bytes, "store compacted");
+    Ok(StatusCode::NO_CONTENT)
+}

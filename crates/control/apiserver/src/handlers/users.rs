@@ -1,0 +1,162 @@
+//! `/v1/users`: manages users and service accounts.
+
+use axum::extract::{Extension, Path, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use dujiang_access::Role;
+use dujiang_access::api::{User, UserList, UserRequest};
+use dujiang_api::Code;
+use dujiang_api::ids::check_name;
+use dujiang_api::operation::{ChangeUser, OperationResponse, UserChange};
+use jiff::Timestamp;
+
+use crate::authn::factors;
+use crate::authn::users;
+use crate::body::Json;
+use crate::caller::Caller;
+use crate::codec::{self, Stored};
+use crate::error::{ApiError, ApiResult};
+use crate::operations;
+use crate::precondition::Precondition;
+use crate::state::App;
+use crate::user_changes::{access_of, approval_required, conflict_error, plan, require_user};
+
+/// Maximum length of a display name, in characters.
+const DISPLAY_LEN_MAX: usize = 100;
+
+/// The identity that applies the manifest. Reserving it prevents impersonation and lockout.
+const RESERVED_NAME: &str = "supervisor";
+
+/// Lists users.
+#[utoipa::path(get, path = "/v1/users", tag = "users", responses((status = 200, body = UserList)))]
+pub(super) async fn list(State(app): State<App>) -> ApiResult<axum::Json<UserList>> {
+    let listing = app.store().list(users::PREFIX).await?;
+    let mut items = Vec::new();
+    for entry in &listing.entries {
+        items.push(to_response(&app, &entry.key[users::PREFIX.len()..], codec::decode(entry)?).await?);
+    }
+    Ok(axum::Json(UserList { items }))
+}
+
+/// Reads a user.
+#[utoipa::path(get, path = "/v1/users/{name}", tag = "users", params(("name" = String, Path,)),
+    responses((status = 200, body = User)))]
+pub(super) async fn get(State(app): State<App>, Path(name): Path<String>) -> ApiResult<axum::Json<User>> {
+    Ok(axum::Json(to_response(&app, &name, require_user(&app, &name).await?).await?))
+}
+
+/// Creates a user with a one-time password, or updates a user.
+#[utoipa::path(put, path = "/v1/users/{name}", tag = "users", params(("name" = String, Path,),
+    ("If-Match" = Option<String>, Header, description = "the revision to change, in quotes, or *"),
+    ("If-None-Match" = Option<String>, Header, description = "*: only create")), request_body = UserRequest, responses(
+    (status = 200, body = User), (status = 201, body = User),
+    (status = 202, body = OperationResponse, description = "Awaiting approval")))]
+pub(super) async fn put(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Path(name): Path<String>,
+    headers: HeaderMap,
+    Json(UserRequest { display, roles, disabled, service }): Json<UserRequest>,
+) -> ApiResult<Response> {
+    check_name(&name).map_err(|error| ApiError::invalid(format!("name: {error}")))?;
+    if name == RESERVED_NAME {
+        return Err(ApiError::invalid(format!("name: {RESERVED_NAME} is reserved for the platform")));
+    }
+    if display.chars().count() > DISPLAY_LEN_MAX {
+        return Err(ApiError::invalid(format!("display: at most {DISPLAY_LEN_MAX} characters")));
+    }
+    if roles.is_empty() {
+        return Err(ApiError::invalid("roles: must not be empty; use `disabled` to block a user"));
+    }
+    if service && roles.iter().any(|grant| grant.role == Role::Approver) {
+        return Err(ApiError::invalid("roles: a service account cannot be an approver"));
+    }
+    let precondition = Precondition::of(&headers)?;
+    let _lock = app.write_lock.lock().await;
+    let old = users::get(&**app.store(), &name).await?;
+    if let Err(conflict) = precondition.check(old.as_ref().map(|old| old.revision)) {
+        let is_changed = old.is_some() && conflict.0.code == Code::RevisionConflict;
+        return Err(if is_changed { conflict_error(&app, &name).await? } else { conflict });
+    }
+    if old.as_ref().is_some_and(|old| old.value.service != service) {
+        return Err(ApiError::invalid("service: is immutable; create another user"));
+    }
+    // Disabling a user is urgent and needs no approval.
+    let only_disables = |old: &users::User| disabled && old.display == display && old.roles == roles;
+    let immediate = old.as_ref().is_some_and(|old| only_disables(&old.value));
+    let new = old.is_none();
+    let was = old.as_ref().map(|old| access_of(&old.value));
+    let roles = roles.iter().map(ToString::to_string).collect();
+    let change = UserChange::Set { new, display, roles, disabled, service, was };
+    let status = if new { StatusCode::CREATED } else { StatusCode::OK };
+    apply_or_submit(&app, &caller, name, change, immediate, status).await
+}
+
+/// Resets a user's credentials to a one-time password, and clears sessions, tokens and lockouts.
+#[utoipa::path(post, path = "/v1/users/{name}/reset", tag = "users", params(("name" = String, Path,)), responses(
+    (status = 200, body = User),
+    (status = 202, body = OperationResponse, description = "Awaiting approval")))]
+pub(super) async fn reset(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Path(name): Path<String>,
+) -> ApiResult<Response> {
+    let _lock = app.write_lock.lock().await;
+    apply_or_submit(&app, &caller, name, UserChange::Reset, false, StatusCode::OK).await
+}
+
+/// Deletes a user and ends the user's sessions. Audit entries remain.
+#[utoipa::path(delete, path = "/v1/users/{name}", tag = "users", params(("name" = String, Path,)), responses(
+    (status = 202, body = OperationResponse, description = "Awaiting approval"),
+    (status = 204)))]
+pub(super) async fn delete(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Path(name): Path<String>,
+) -> ApiResult<Response> {
+    let _lock = app.write_lock.lock().await;
+    apply_or_submit(&app, &caller, name, UserChange::Delete, false, StatusCode::NO_CONTENT).await
+}
+
+/// Applies a change, or submits it for approval.
+async fn apply_or_submit(
+    app: &App,
+    caller: &Caller,
+    name: String,
+    change: UserChange,
+    immediate: bool,
+    status: StatusCode,
+) -> ApiResult<Response> {
+    if !immediate && approval_required(app, &caller.name).await? {
+        let submitted = operations::submit(app, caller, &ChangeUser { user: name, change }).await?;
+        return Ok((StatusCode::ACCEPTED, axum::Json(submitted.commit(app).await?)).into_response());
+    }
+    let planned = plan(app, &name, &change, None).await?;
+    app.commit(planned.txn).await?;
+    if change == UserChange::Delete {
+        return Ok(status.into_response());
+    }
+    let user = to_response(app, &name, require_user(app, &name).await?).await?;
+    Ok((status, axum::Json(User { one_time_password: planned.password, ..user })).into_response())
+}
+
+async fn to_response(app: &App, name: &str, user: Stored<users::User>) -> ApiResult<User> {
+    let (store, now) = (&**app.store(), Timestamp::now());
+    let unknown_device = users::failures(store, name, false).await?.value.locked_until(now);
+    let known_device = users::failures(store, name, true).await?.value.locked_until(now);
+    let Stored { value: user, revision } = user;
+    let users::User { display, roles, disabled, service, must_change, created_at, .. } = user;
+    Ok(User {
+        name: name.to_owned(),
+        revision,
+        display,
+        roles,
+        disabled,
+        service,
+        must_change_password: must_change,
+        second_factor: factors::exists(store, name).await?,
+        created_at,
+        locked_until: unknown_device.max(known_device),
+        one_time_password: None,
+    })
+}

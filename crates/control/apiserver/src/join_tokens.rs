@@ -1,0 +1,109 @@
+//! Stored join tokens and the rules for their use. The secret is a private key that the server never sees.
+
+use dujiang_api::join::{JoinToken, TokenUse};
+use dujiang_api::{DcId, Revision};
+use dujiang_store::Txn;
+use jiff::{SignedDuration, Timestamp};
+
+use crate::authn::sessions::digest;
+use crate::codec::{self, Stored};
+use crate::error::{ApiError, ApiResult};
+use crate::state::App;
+
+/// Key prefix. A restore drops these records, because a token used since the backup would work again.
+pub(crate) const PREFIX: &str = "tokens/";
+/// How long an expired token is retained for audits.
+const RETENTION: SignedDuration = SignedDuration::from_hours(90 * 24);
+
+/// The kind of a valid use.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Usage {
+    /// The first use.
+    First,
+    /// A retry of the first use.
+    Repeated,
+}
+
+/// The key of a token's record.
+pub(crate) fn key(id: &str) -> String {
+    format!("{PREFIX}{id}")
+}
+
+/// Checks whether the token is valid for this request.
+pub(crate) fn check(token: &JoinToken, dc: &DcId, request: &str, now: Timestamp) -> Result<Usage, String> {
+    if token.dc != *dc {
+        return Err(format!("the token is for {}, not for {dc}", token.dc));
+    }
+    if token.expires_at <= now {
+        return Err(format!("the token expired at {:.0}", token.expires_at));
+    }
+    if let Some(operation) = &token.pending_approval {
+        return Err(format!("the token awaits approval of {operation}"));
+    }
+    match &token.used {
+        None => Ok(Usage::First),
+        Some(used) if used.request == digest(request) => Ok(Usage::Repeated),
+        Some(used) => Err(format!("the token was used at {:.0}; it works once", used.at)),
+    }
+}
+
+/// Marks the token as used.
+pub(crate) fn mark_used(token: JoinToken, request: &str, at: Timestamp) -> JoinToken {
+    JoinToken { used: Some(TokenUse { at, request: digest(request) }), ..token }
+}
+
+/// Whether the record can be deleted.
+pub(crate) fn is_past_retention(token: &JoinToken, now: Timestamp) -> bool {
+    token.expires_at + RETENTION < now
+}
+
+/// Reads a token, or fails with 404.
+pub(crate) async fn require(app: &App, id: &str) -> ApiResult<Stored<JoinToken>> {
+    let entry = app.entry(PREFIX.trim_end_matches('/'), id).await?;
+    Ok(codec::decode(&entry.ok_or_else(|| ApiError::not_found("token", id))?)?)
+}
+
+/// The transaction that writes a token if it still has `revision`.
+pub(crate) fn save(token: &JoinToken, revision: Revision) -> ApiResult<Txn> {
+    Ok(Txn::new().check(key(&token.id), revision).put(key(&token.id), codec::encode(token)?))
+}
+
+/// The transaction that makes an approved token usable.
+pub(crate) async fn approve(app: &App, id: &str) -> ApiResult<Txn> {
+    let Stored { value, revision } = require(app, id).await?;
+    save(&JoinToken { pending_approval: None, ..value }, revision)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn token_is_single_use_scoped_and_expiring() {
+        let at = |seconds| Timestamp::from_second(seconds).unwrap();
+        let (a, b) = (DcId::new("a").unwrap(), DcId::new("b").unwrap());
+        let (created_at, expires_at) = (at(0), at(60));
+        let token = JoinToken {
+            id: "t-1".to_owned(),
+            dc: a.clone(),
+            created_by: "zhang".to_owned(),
+            created_at,
+            expires_at,
+            pending_approval: None,
+            used: None,
+        };
+        assert_eq!(check(&token, &a, "one", at(59)), Ok(Usage::First));
+        assert!(check(&token, &b, "one", at(59)).unwrap_err().contains("for a, not for b"));
+        assert!(check(&token, &a, "one", at(60)).unwrap_err().contains("expired"));
+        let unapproved = JoinToken { pending_approval: Some("join-a-1".to_owned()), ..token.clone() };
+        assert!(check(&unapproved, &a, "one", at(59)).unwrap_err().contains("join-a-1"));
+        let used = mark_used(token, "one", at(5));
+        assert_eq!(check(&used, &a, "one", at(59)), Ok(Usage::Repeated));
+        assert!(check(&used, &a, "two", at(59)).unwrap_err().contains("works once"));
+        assert!(check(&used, &a, "one", at(60)).is_err());
+        assert!(
+            !is_past_retention(&used, at(61))
+                && is_past_retention(&used, at(60) + RETENTION + SignedDuration::from_secs(1))
+        );
+    }
+}

@@ -1,0 +1,222 @@
+//! Leader election among control servers: runs `dujiang_unit::leadership` against the store.
+
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use dujiang_api::{DcId, Revision};
+use dujiang_service::lock;
+use dujiang_store::fenced::FencingToken;
+use dujiang_store::{Check, Listing, Store, Txn, TxnOutcome};
+use dujiang_unit::leadership::{HEARTBEAT_MS, LeaderRecord, Leadership, PreviousLeader, VALID_MS};
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use nix::time::{ClockId, clock_gettime};
+use tokio::time::{MissedTickBehavior, timeout};
+
+use crate::error::chain;
+
+/// Key prefix of the election records.
+pub(crate) const PREFIX: &str = "control/";
+const LEADER_KEY: &str = "control/leader";
+const HEARTBEAT_KEY: &str = "control/heartbeat";
+/// How often a follower polls; short relative to the election timeout.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const HEARTBEAT_INTERVAL: Duration = Duration::from_millis(HEARTBEAT_MS);
+/// A slower heartbeat could no longer extend the term.
+const HEARTBEAT_TIMEOUT: Duration = Duration::from_millis(VALID_MS);
+/// Maximum number of heartbeats in flight.
+const HEARTBEATS_MAX: usize = 4;
+/// Time without a store response after which this server's data counts as stale: two etcd elections.
+const STALE_AFTER: Duration = Duration::from_secs(2);
+
+/// This server's view of the election.
+#[derive(Debug)]
+pub struct Leader {
+    /// The store without the leader fence.
+    store: Arc<dyn Store>,
+    /// This server's name.
+    name: String,
+    started: Instant,
+    state: Mutex<State>,
+}
+
+#[derive(Debug)]
+struct State {
+    leadership: Leadership,
+    /// The name in the leader's record.
+    leader: String,
+    /// When the store last responded.
+    last_contact: Instant,
+}
+
+impl Leader {
+    /// With an embedded store this server is the leader from the start.
+    pub(crate) fn new(store: Arc<dyn Store>, name: String, started: Instant) -> Arc<Self> {
+        let standalone = !store.is_shared();
+        let leadership = if standalone { Leadership::standalone() } else { Leadership::default() };
+        let leader = if standalone { name.clone() } else { String::new() };
+        let state = Mutex::new(State { leadership, leader, last_contact: Instant::now() });
+        Arc::new(Self { store, name, started, state })
+    }
+
+    fn state(&self) -> MutexGuard<'_, State> {
+        lock(&self.state)
+    }
+
+    /// Milliseconds since the server started, on the controller's clock.
+    fn now_ms(&self) -> u64 {
+        ms_between(self.started, Instant::now())
+    }
+
+    /// The current term, if this server is the leader.
+    pub fn term(&self) -> Option<Revision> {
+        self.state().leadership.leads(self.now_ms())
+    }
+
+    /// The leader's name; empty if unknown.
+    pub(crate) fn name(&self) -> String {
+        self.state().leader.clone()
+    }
+
+    /// The condition for this server's writes.
+    pub(crate) fn fencing_token(&self) -> FencingToken {
+        match self.term() {
+            None => FencingToken::Lost,
+            Some(term) => term_check(term).map_or(FencingToken::Exclusive, FencingToken::Conditional),
+        }
+    }
+
+    /// Whether the store has responded recently.
+    pub(crate) fn is_store_reachable(&self) -> bool {
+        !self.store.is_shared() || self.state().last_contact.elapsed() < STALE_AFTER
+    }
+
+    /// Records the election state, and returns it with whether the leader has timed out.
+    fn observe(&self, listing: &Listing) -> (LeaderRecord, bool) {
+        let entry = |key: &str| listing.entries.iter().find(|entry| entry.key == key);
+        let revision = |key| entry(key).map_or(Revision(0), |entry| entry.revision);
+        let record = LeaderRecord {
+            leader: revision(LEADER_KEY),
+            heartbeat: revision(HEARTBEAT_KEY),
+            sent_ms: entry(HEARTBEAT_KEY)
+                .and_then(|entry| std::str::from_utf8(&entry.value).ok()?.parse().ok()),
+        };
+        let mut state = self.state();
+        state.last_contact = Instant::now();
+        state.leader =
+            entry(LEADER_KEY).map_or_else(String::new, |e| String::from_utf8_lossy(&e.value).into_owned());
+        (record, state.leadership.read(record, self.now_ms()))
+    }
+
+    /// Waits until the leader has timed out.
+    pub(crate) async fn vacancy(&self) -> LeaderRecord {
+        loop {
+            match self.store.list(PREFIX).await {
+                Ok(listing) => {
+                    if let (record, true) = self.observe(&listing) {
+                        return record;
+                    }
+                }
+                Err(error) => tracing::debug!(error = chain(&error), "cannot read the election state"),
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// The leases that a new leader must assume to be outstanding.
+    pub(crate) fn previous_term(&self) -> PreviousLeader {
+        let state = self.state();
+        state.leadership.previous_leader(state.leader.clone(), self.now_ms())
+    }
+
+    /// The duration, at most `lease_ms`, of a lease granted now to a primary in `home`.
+    pub(crate) fn lease_ms(&self, home: &DcId, lease_ms: u64) -> u64 {
+        if home.as_str() != self.name {
+            return lease_ms;
+        }
+        self.state().leadership.lease_ms(lease_ms, self.now_ms())
+    }
+
+    /// Tries to become the leader and returns whether it succeeded.
+    pub(crate) async fn campaign(&self, record: LeaderRecord) -> bool {
+        let sent_ms = self.now_ms();
+        let txn = Txn::new()
+            .check(LEADER_KEY, record.leader)
+            .check(HEARTBEAT_KEY, record.heartbeat)
+            .put(LEADER_KEY, self.name.clone())
+            .put(HEARTBEAT_KEY, stamp());
+        match self.store.transact(txn).await {
+            Ok(TxnOutcome::Committed(term)) => {
+                let mut state = self.state();
+                state.leader.clone_from(&self.name);
+                tracing::info!(server = self.name, %term, "elected leader");
+                state.leadership.took_over(term, sent_ms);
+                true
+            }
+            Ok(TxnOutcome::Conflict { .. }) => false,
+            // If the write did commit, that term times out like any other.
+            Err(error) => {
+                tracing::warn!(error = chain(&error), "election outcome unknown");
+                false
+            }
+        }
+    }
+
+    /// Sends heartbeats until another server is elected. They are pipelined, so that the term survives a slow
+    /// network.
+    pub(crate) async fn send_heartbeats(&self) {
+        let Some(term) = self.state().leadership.leads(0) else { return };
+        let mut in_flight = FuturesUnordered::new();
+        let mut next = tokio::time::interval(HEARTBEAT_INTERVAL);
+        next.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        loop {
+            let committed = tokio::select! {
+                _ = next.tick(), if in_flight.len() < HEARTBEATS_MAX => {
+                    in_flight.push(self.heartbeat(term));
+                    continue;
+                }
+                Some(committed) = in_flight.next() => committed,
+            };
+            if !committed {
+                self.state().leadership.lost();
+                tracing::warn!(server = self.name, %term, "leadership lost");
+                return;
+            }
+        }
+    }
+
+    /// Sends one heartbeat. Returns `false` if another server was elected.
+    async fn heartbeat(&self, term: Revision) -> bool {
+        let sent_ms = self.now_ms();
+        // Heartbeats may be reordered; the highest value wins.
+        let txn = Txn::new().check(LEADER_KEY, term).raise(HEARTBEAT_KEY, stamp());
+        match timeout(HEARTBEAT_TIMEOUT, self.store.transact(txn)).await {
+            Ok(Ok(TxnOutcome::Committed(_))) => {
+                let mut state = self.state();
+                state.last_contact = Instant::now();
+                state.leadership.heartbeat_committed(sent_ms);
+            }
+            Ok(Ok(TxnOutcome::Conflict { .. })) => return false,
+            Ok(Err(error)) => tracing::warn!(error = chain(&error), "leader heartbeat failed"),
+            Err(_) => tracing::warn!("leader heartbeat timed out"),
+        }
+        true
+    }
+}
+
+/// The heartbeat value: zero-padded `CLOCK_BOOTTIME` milliseconds, which include time in suspend.
+fn stamp() -> String {
+    let now = clock_gettime(ClockId::CLOCK_BOOTTIME).expect("CLOCK_BOOTTIME exists since Linux 2.6.39");
+    format!("{:020}", Duration::from(now).as_millis())
+}
+
+/// The check that binds a write to the term in which it was decided, in case the server was deposed and
+/// re-elected.
+pub fn term_check(term: Revision) -> Option<Check> {
+    (term != Revision(0)).then(|| Check { key: LEADER_KEY.to_owned(), revision: term })
+}
+
+/// Milliseconds from one instant to another; 0 if `to` is earlier.
+pub(crate) fn ms_between(from: Instant, to: Instant) -> u64 {
+    u64::try_from(to.saturating_duration_since(from).as_millis()).unwrap_or(u64::MAX)
+}

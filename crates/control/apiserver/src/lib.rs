@@ -1,0 +1,54 @@
+//! The API server: authentication, authorization, admission and audit for every resource kind, with watches,
+//! leader election and primary leases.
+//!
+//! Services add their kinds, routes, workflows and controllers through [`Extensions`]. All durable state is in the
+//! store, so a server can be killed at any point.
+
+pub mod admission;
+mod audit;
+mod authn;
+pub mod authz;
+pub mod body;
+pub mod cache;
+pub mod caller;
+pub mod cell;
+pub mod codec;
+mod console;
+mod deletion;
+pub mod error;
+mod extensions;
+mod filters;
+#[cfg(test)]
+mod fixture;
+mod handlers;
+mod join_tokens;
+pub mod leader;
+pub mod metrics;
+mod middleware;
+pub mod observed;
+mod openapi;
+pub mod operations;
+pub mod policies;
+pub mod precondition;
+pub mod preflight;
+mod proxy;
+pub mod router;
+mod routing;
+mod server;
+pub mod state;
+mod status;
+mod store_size;
+mod stream;
+mod tasks;
+pub mod transitions;
+pub mod unit_state;
+mod user_changes;
+
+pub use error::Error;
+pub use extensions::Extensions;
+pub use policies::check_policies;
+pub use server::{Options, Server, serve};
+pub use state::{App, ServerState, Trust};
+
+/// Key prefixes that a restore must drop, because used or revoked credentials would work again.
+pub const CREDENTIAL_PREFIXES: [&str; 2] = [join_tokens::PREFIX, authn::sessions::PREFIX];

@@ -1,0 +1,67 @@
+//! Counters and gauges that the API server updates as it runs.
+
+use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::metrics::counter::Counter;
+use prometheus_client::metrics::family::Family;
+use prometheus_client::metrics::gauge::Gauge;
+use prometheus_client::metrics::histogram::{Histogram, exponential_buckets};
+use prometheus_client::registry::Registry;
+
+/// Labels of a request. `route` is the path pattern, which bounds the cardinality.
+#[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
+pub(crate) struct RequestLabels {
+    pub(crate) method: &'static str,
+    pub(crate) route: String,
+    pub(crate) status: u16,
+}
+
+/// Process metrics.
+#[derive(Debug, Clone)]
+pub struct Metrics {
+    pub(crate) requests: Family<RequestLabels, Counter>,
+    pub(crate) request_seconds: Histogram,
+    pub(crate) leases_granted: Counter,
+    pub(crate) streams: Gauge,
+    pub(crate) connections: Gauge,
+    /// Unit updates that the controller committed.
+    pub changes: Counter,
+    /// Unit updates that failed their revision check.
+    pub conflicts: Counter,
+    /// Unix time in seconds of the last failed drill.
+    pub drill_failed: Gauge,
+}
+
+impl Default for Metrics {
+    fn default() -> Self {
+        Self {
+            requests: Family::default(),
+            // 0.5 ms to 4 s.
+            request_seconds: Histogram::new(exponential_buckets(0.0005, 2.0, 14)),
+            leases_granted: Counter::default(),
+            streams: Gauge::default(),
+            connections: Gauge::default(),
+            changes: Counter::default(),
+            conflicts: Counter::default(),
+            drill_failed: Gauge::default(),
+        }
+    }
+}
+
+impl Metrics {
+    pub(crate) fn into_registry(self) -> Registry {
+        let mut registry = Registry::with_prefix("dujiang_control");
+        registry.register("http_requests", "HTTP requests served", self.requests);
+        registry.register("http_request_duration_seconds", "HTTP request latency", self.request_seconds);
+        registry.register("leases_granted", "Leases granted to primaries", self.leases_granted);
+        registry.register("watches", "Open event streams", self.streams);
+        registry.register("connections", "Open connections", self.connections);
+        registry.register("unit_changes", "Committed unit updates", self.changes);
+        registry.register("unit_conflicts", "Unit updates that failed a revision check", self.conflicts);
+        registry.register(
+            "drill_failed_timestamp_seconds",
+            "Time of the last failed drill",
+            self.drill_failed,
+        );
+        registry
+    }
+}

@@ -1,0 +1,96 @@
+//! Builds and serves the OpenAPI 3.1 document from the registered routes and kinds.
+
+use axum::extract::State;
+use axum::http::header;
+use axum::response::IntoResponse;
+use bytes::Bytes;
+use dujiang_api::error::PROBLEM_MEDIA_TYPE;
+use dujiang_api::kind::collect_schemas;
+use dujiang_api::resource::Deleted;
+use dujiang_api::{Problem, Registry};
+use serde_json::{Value, json};
+use utoipa::openapi::OpenApi;
+
+use crate::state::App;
+
+/// The serialized document.
+#[derive(Clone)]
+pub(crate) struct OpenApiDocument(Bytes);
+
+impl OpenApiDocument {
+    pub(crate) fn new(routes: &OpenApi, kinds: &Registry) -> Self {
+        let mut document = json!(routes);
+        document["info"] = json!({
+            "title": "Dujiang control plane",
+            "description": "Resources, operations, watches and status. Errors are RFC 9457 problem details.",
+            "version": env!("CARGO_PKG_VERSION"),
+        });
+        add_kinds(&mut document["components"]["schemas"], kinds);
+        for (path, item) in document["paths"].as_object_mut().into_iter().flatten() {
+            for (method, operation) in item.as_object_mut().into_iter().flatten() {
+                complete_operation(method, path, operation, kinds);
+            }
+        }
+        document.sort_all_objects();
+        Self(format!("{document:#}\n").into())
+    }
+}
+
+fn schema_ref(name: &str) -> Value {
+    json!({"$ref": format!("#/components/schemas/{name}")})
+}
+
+/// Adds each kind's schemas, and the unions that the generic routes refer to.
+fn add_kinds(components: &mut Value, kinds: &Registry) {
+    let mut schemas = Vec::new();
+    collect_schemas::<Problem>(&mut schemas);
+    collect_schemas::<Deleted>(&mut schemas);
+    kinds.iter().for_each(|kind| (kind.schemas)(&mut schemas));
+    for (name, schema) in schemas {
+        components[name] = json!(schema);
+    }
+    let input = |name: &str| {
+        let mut properties = components[name]["properties"].clone();
+        properties["status"] = json!({"description": "Ignored."});
+        json!({"type": "object", "required": ["spec"], "properties": properties, "additionalProperties": false})
+    };
+    let inputs: Value =
+        kinds.iter().filter(|kind| kind.info.writable).map(|kind| input(&kind.info.kind)).collect();
+    components["ResourceInput"] = json!({"anyOf": inputs});
+    components["Resource"] =
+        json!({"oneOf": kinds.iter().map(|kind| schema_ref(&kind.info.kind)).collect::<Value>()});
+    components["ResourceList"] = json!({"type": "object", "required": ["revision", "items"], "properties": {
+        "revision": schema_ref("Revision"),
+        "items": {"type": "array", "items": schema_ref("Resource")},
+        "next": {"type": "string", "description": "The `after` parameter of the next page."},
+    }});
+}
+
+/// Adds a unique ID, the values of `{kind}`, and the error responses that any route can return.
+fn complete_operation(method: &str, path: &str, operation: &mut Value, kinds: &Registry) {
+    operation["operationId"] =
+        json!(format!("{method}{}", path.replace(['{', '}'], "").replace(['/', '-', '.'], "_")));
+    let parameters = operation.get_mut("parameters").and_then(Value::as_array_mut).into_iter().flatten();
+    for parameter in parameters.filter(|parameter| parameter["name"] == "kind") {
+        parameter["schema"]["enum"] = kinds.iter().map(|kind| kind.info.plural.as_str()).collect();
+    }
+    let mut content = json!({PROBLEM_MEDIA_TYPE: {"schema": schema_ref("Problem")}});
+    // Prometheus and Alertmanager have their own error formats.
+    if path.starts_with("/api/") {
+        content["application/json"] = json!({});
+    }
+    let responses = &mut operation["responses"];
+    responses["4XX"] = json!({"description": "Client error"});
+    responses["5XX"] = json!({"description": "Server error"});
+    for (status, response) in responses.as_object_mut().into_iter().flatten() {
+        if status.starts_with(['4', '5']) {
+            response["content"] = content.clone();
+        }
+    }
+}
+
+/// Returns this document.
+#[utoipa::path(get, path = "/openapi.json", tag = "platform", responses((status = 200, body = Object)))]
+pub(crate) async fn get(State(app): State<App>) -> impl IntoResponse {
+    ([(header::CONTENT_TYPE, "application/json")], app.extension::<OpenApiDocument>().0.clone())
+}

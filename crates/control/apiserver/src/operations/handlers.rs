@@ -1,0 +1,232 @@
+//! HTTP handlers that create, approve, reject, cancel, pause and resume operations of any type.
+
+use axum::extract::{Extension, Path, Query, State};
+use axum::http::{HeaderMap, StatusCode};
+use axum::response::{IntoResponse, Response};
+use dujiang_access::Action;
+use dujiang_api::Code;
+use dujiang_api::operation::{
+    Operation, OperationResponse, OperationSpec, OperationState, OperationStatus, WorkflowInfo,
+};
+use dujiang_api::protocol::{HEADER_IDEMPOTENCY_KEY, HEADER_IDEMPOTENCY_REPLAYED};
+use dujiang_workflow::Rejection;
+use jiff::Timestamp;
+use utoipa_axum::routes;
+
+use super::submission;
+use super::workflow::{Context, Execution, Workflows, lookup};
+use crate::authz::UnauthorizedBody;
+use crate::body::Json;
+use crate::caller::{Caller, Operator, OperatorCertificate};
+use crate::error::{ApiError, ApiResult};
+use crate::precondition::{WriteQuery, resource_response};
+use crate::router::Routes;
+use crate::state::App;
+
+const IDEMPOTENCY_KEY_LEN_MAX: usize = 200;
+/// Maximum events of a running operation; enough for a drill with 100 moves.
+const EVENTS_MAX: usize = 300;
+/// Maximum size of a reported event's name and reason.
+const EVENT_BYTES_MAX: usize = 1_000;
+
+pub(crate) fn routes(routes: &mut Routes) {
+    routes.add_deferred(Action::OperationsCreate, routes!(create_operation));
+    routes.add(Action::OperationsApprove, routes!(approve));
+    routes.add(Action::OperationsReject, routes!(reject));
+    routes.add(Action::OperationsCreate, routes!(cancel));
+    routes.add(Action::OperationsCreate, routes!(pause));
+    routes.add(Action::OperationsCreate, routes!(resume));
+    routes.add(Action::EvidenceCreate, routes!(update_status));
+    routes.add(Action::DiscoveryRead, routes!(list_workflows));
+}
+
+/// Lists the operation types with their parameter schemas and steps.
+#[utoipa::path(get, path = "/v1/workflows", tag = "operations", responses((status = 200, body = Vec<WorkflowInfo>)))]
+async fn list_workflows(State(app): State<App>) -> axum::Json<Vec<WorkflowInfo>> {
+    axum::Json(app.extension::<Workflows>().describe())
+}
+
+/// Requests an operation. Its workflow determines the required permission and whether it needs approval.
+#[utoipa::path(post, path = "/v1/operations", tag = "operations", request_body = OperationSpec,
+    params(WriteQuery, ("Idempotency-Key" = Option<String>, Header, description = "A retry returns the same operation")),
+    responses((status = 201, body = Operation), (status = 202, body = Operation, description = "Awaiting approval"),
+    (status = 409, description = "Rejected; the detail names the safety rule")))]
+async fn create_operation(
+    State(app): State<App>,
+    Operator(requester): Operator,
+    Extension(caller): Extension<Caller>,
+    Query(query): Query<WriteQuery>,
+    headers: HeaderMap,
+    body: UnauthorizedBody,
+) -> ApiResult<Response> {
+    let decode = |request: &OperationSpec| lookup(&app, &request.kind)?.workflow.decode(&request.params);
+    let request: OperationSpec = body.authorize(&app, |request| Ok(decode(request)?.target.scope())).await?;
+    let spec = decode(&request)?.by(&requester);
+    if lookup(&app, &spec.kind)?.action.is_none() {
+        let detail =
+            format!("only the server starts {} operations; GET /v1/workflows lists the others", spec.kind);
+        return Err(ApiError::new(Code::Rejected, detail));
+    }
+    let key = idempotency_key(&headers)?;
+    let _lock = app.write_lock.lock().await;
+    let existing = submission::list(&app).await?;
+    let has_key = |other: &&Operation| {
+        other.spec.requested_by == requester
+            && other.metadata.labels.get(HEADER_IDEMPOTENCY_KEY) == key.as_ref()
+    };
+    if key.is_some()
+        && let Some(first) = existing.iter().find(has_key)
+    {
+        if first.spec != spec {
+            return Err(ApiError::new(
+                Code::IdempotencyKeyReused,
+                format!("the key was used for {}", first.name()),
+            ));
+        }
+        return Ok(([(HEADER_IDEMPOTENCY_REPLAYED, "true")], created(first)).into_response());
+    }
+    let mut submitted = submission::admit(&app, &caller, spec, existing).await?;
+    submitted
+        .response
+        .operation
+        .metadata
+        .labels
+        .extend(key.map(|key| (HEADER_IDEMPOTENCY_KEY.to_owned(), key)));
+    let response = if query.dry_run { submitted.response } else { submitted.commit(&app).await? };
+    Ok(created(&response.operation))
+}
+
+fn created(operation: &Operation) -> Response {
+    let awaiting = operation.status.state == OperationState::Awaiting;
+    resource_response(if awaiting { StatusCode::ACCEPTED } else { StatusCode::CREATED }, operation)
+}
+
+fn idempotency_key(headers: &HeaderMap) -> ApiResult<Option<String>> {
+    let Some(value) = headers.get(HEADER_IDEMPOTENCY_KEY) else { return Ok(None) };
+    match value.to_str() {
+        Ok(key) if (1..=IDEMPOTENCY_KEY_LEN_MAX).contains(&key.len()) => Ok(Some(key.to_owned())),
+        _ => Err(ApiError::invalid(format!(
+            "Idempotency-Key: must be 1 to {IDEMPOTENCY_KEY_LEN_MAX} visible characters"
+        ))),
+    }
+}
+
+/// Approves another user's operation.
+#[utoipa::path(post, path = "/v1/operations/{name}/approve", tag = "operations", params(("name" = String, Path,)),
+    responses((status = 200, body = OperationResponse), (status = 409, description = "Own, expired or no longer valid")))]
+async fn approve(
+    State(app): State<App>,
+    _: Operator,
+    Extension(caller): Extension<Caller>,
+    Path(name): Path<String>,
+) -> ApiResult<axum::Json<OperationResponse>> {
+    let _lock = app.write_lock.lock().await;
+    submission::approve(&app, &caller, app.require::<OperationSpec>(&name).await?).await.map(axum::Json)
+}
+
+/// Rejects an operation that awaits approval. Its requester can use this to withdraw it.
+#[utoipa::path(post, path = "/v1/operations/{name}/reject", tag = "operations", params(("name" = String, Path,)),
+    responses((status = 200, body = Operation), (status = 409, description = "Not awaiting approval")))]
+async fn reject(
+    State(app): State<App>,
+    Operator(by): Operator,
+    Path(name): Path<String>,
+) -> ApiResult<Response> {
+    update(&app, &name, |operation| Ok(dujiang_workflow::reject(operation, &by, Timestamp::now())?)).await
+}
+
+/// Cancels an operation and undoes its steps.
+#[utoipa::path(post, path = "/v1/operations/{name}/cancel", tag = "operations", params(("name" = String, Path,)),
+    responses((status = 200, body = Operation), (status = 409, description = "Finished, or past the point of no return")))]
+async fn cancel(
+    State(app): State<App>,
+    Operator(by): Operator,
+    Path(name): Path<String>,
+) -> ApiResult<Response> {
+    update(&app, &name, |operation| interrupt(&app, operation, &by, dujiang_workflow::cancel)).await
+}
+
+/// Pauses an operation after the current attempt at its step.
+#[utoipa::path(post, path = "/v1/operations/{name}/pause", tag = "operations", params(("name" = String, Path,)),
+    responses((status = 200, body = Operation), (status = 409, description = "Finished, or past the point of no return")))]
+async fn pause(
+    State(app): State<App>,
+    Operator(by): Operator,
+    Path(name): Path<String>,
+) -> ApiResult<Response> {
+    update(&app, &name, |operation| interrupt(&app, operation, &by, dujiang_workflow::pause)).await
+}
+
+/// Resumes a paused operation.
+#[utoipa::path(post, path = "/v1/operations/{name}/resume", tag = "operations", params(("name" = String, Path,)),
+    responses((status = 200, body = Operation), (status = 409, description = "Finished")))]
+async fn resume(
+    State(app): State<App>,
+    Operator(by): Operator,
+    Path(name): Path<String>,
+) -> ApiResult<Response> {
+    update(&app, &name, |operation| interrupt(&app, operation, &by, dujiang_workflow::resume)).await
+}
+
+/// Reports the progress of a remotely driven operation, such as a drill. Requires an operator certificate.
+#[utoipa::path(put, path = "/v1/operations/{name}/status", tag = "operations", params(("name" = String, Path,)),
+    request_body = OperationStatus,
+    responses((status = 200, body = Operation), (status = 409, description = "Awaiting approval, or finished")))]
+async fn update_status(
+    State(app): State<App>,
+    _: OperatorCertificate,
+    Path(name): Path<String>,
+    Json(status): Json<OperationStatus>,
+) -> ApiResult<Response> {
+    if matches!(status.state, OperationState::Awaiting | OperationState::Pending) {
+        return Err(ApiError::invalid("state: must be running, succeeded or failed"));
+    }
+    if status.events.iter().any(|event| event.name.len() + event.reason.len() > EVENT_BYTES_MAX) {
+        return Err(ApiError::invalid(format!("events: an event exceeds {EVENT_BYTES_MAX} bytes")));
+    }
+    update(&app, &name, |operation| {
+        if lookup(&app, &operation.spec.kind)?.execution != Execution::Remote {
+            return Err(ApiError::new(Code::Rejected, format!("{name} is run by the server")));
+        }
+        dujiang_workflow::merge(operation, status, Timestamp::now())?;
+        if operation.status.events.len() > EVENTS_MAX && !operation.status.state.is_finished() {
+            return Err(ApiError::new(Code::Rejected, format!("{name} has more than {EVENTS_MAX} events")));
+        }
+        Ok(())
+    })
+    .await
+}
+
+/// Applies a cancellation, pause or resumption. The `operations.create` permission does not extend to operations that
+/// only the server starts, such as an administrator's pending user change.
+fn interrupt(
+    app: &App,
+    operation: &mut Operation,
+    by: &str,
+    transition: fn(&mut Operation, &str, Timestamp) -> Result<(), Rejection>,
+) -> ApiResult<()> {
+    if !lookup(app, &operation.spec.kind).is_ok_and(|entry| entry.action.is_some()) {
+        let detail = format!("{} operations cannot be paused or cancelled", operation.spec.kind);
+        return Err(ApiError::new(Code::Rejected, detail));
+    }
+    Ok(transition(operation, by, Timestamp::now())?)
+}
+
+async fn update(
+    app: &App,
+    name: &str,
+    change: impl FnOnce(&mut Operation) -> ApiResult<()>,
+) -> ApiResult<Response> {
+    let _lock = app.write_lock.lock().await;
+    let mut operation = app.require::<OperationSpec>(name).await?;
+    let before = operation.status.clone();
+    change(&mut operation)?;
+    if operation.status != before {
+        let mut ctx = Context::new(app);
+        if before.state == OperationState::Awaiting {
+            ctx.txn = ctx.txn.delete(submission::share_key(&operation));
+        }
+        ctx.commit(&mut operation).await?;
+    }
+    Ok(resource_response(StatusCode::OK, &operation))
+}

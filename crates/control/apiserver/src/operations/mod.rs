@@ -1,0 +1,15 @@
+//! Runs workflows in the API server: their registry, admission, four-eyes approval, execution and retention.
+
+mod administration;
+mod handlers;
+mod runner;
+mod submission;
+mod workflow;
+
+pub(crate) use administration::built_in;
+pub(crate) use handlers::routes;
+pub use runner::ServerDriver;
+pub(crate) use runner::run;
+pub use submission::{Submitted, require_person, submit};
+pub(crate) use workflow::action_for;
+pub use workflow::{Admission, Context, Execution, Workflow, Workflows};

@@ -1,0 +1,175 @@
+//! Admits new operations and applies four-eyes approvals. This is the only approval path of the server.
+
+use dujiang_api::operation::{Operation, OperationResponse, OperationSpec, OperationState, Params};
+use dujiang_api::{Code, Kind as _};
+use dujiang_store::{Txn, resources};
+use dujiang_workflow::{Progress, Rejection};
+use jiff::Timestamp;
+use serde_json::{Value, json};
+use uuid::Uuid;
+
+use super::workflow::{Context, Execution, lookup};
+use crate::caller::Caller;
+use crate::error::{ApiError, ApiResult};
+use crate::state::App;
+
+/// Maximum number of operations awaiting approval.
+const AWAITING_MAX: usize = 100;
+/// Length of a name's `TYPE-TARGET` prefix that leaves space for the suffix in a DNS label.
+const NAME_PREFIX_MAX: usize = 46;
+
+impl From<Rejection> for ApiError {
+    fn from(rejection: Rejection) -> Self {
+        Self::new(Code::Rejected, rejection.to_string())
+    }
+}
+
+/// An admitted operation that is not yet stored.
+pub struct Submitted {
+    /// Further writes to commit with it.
+    pub txn: Txn,
+    /// The operation.
+    pub response: OperationResponse,
+    ctx: Context,
+}
+
+impl Submitted {
+    /// Stores the operation. An inline workflow that needs no further approval takes effect in the same transaction.
+    pub async fn commit(self, app: &App) -> ApiResult<OperationResponse> {
+        let Self { txn, response: OperationResponse { mut operation, .. }, mut ctx } = self;
+        let entry = lookup(app, &operation.spec.kind)?;
+        if operation.status.state == OperationState::Awaiting {
+            if let Some(share) = &ctx.password_share {
+                // A leased key is never backed up, and the audit log redacts fields named "secret".
+                let lease = app.store().grant(dujiang_store::limits::LEASE_TTL_MAX).await?;
+                ctx.txn =
+                    ctx.txn.put_leased(share_key(&operation), json!({ "secret": share }).to_string(), lease);
+            }
+        } else if entry.execution == Execution::Inline {
+            dujiang_workflow::advance(&entry.steps, &mut operation.status, Timestamp::now());
+            if entry.workflow.run(&mut ctx, 0, &mut operation).await? == Progress::Done {
+                dujiang_workflow::advance(&entry.steps, &mut operation.status, Timestamp::now());
+            }
+        }
+        ctx.txn.checks.extend(txn.checks);
+        ctx.txn.writes.extend(txn.writes);
+        ctx.commit(&mut operation).await?;
+        Ok(OperationResponse { operation, password_share: ctx.password_share })
+    }
+}
+
+/// Admits an operation for a caller who is already authorized. The write lock must be held until it is committed.
+pub async fn submit<P: Params>(app: &App, caller: &Caller, params: &P) -> ApiResult<Submitted> {
+    admit(app, caller, OperationSpec::new(params).by(&caller.name), list(app).await?).await
+}
+
+/// Validates a request against its workflow, the `existing` operations and the admission chain.
+pub(super) async fn admit(
+    app: &App,
+    caller: &Caller,
+    spec: OperationSpec,
+    mut existing: Vec<Operation>,
+) -> ApiResult<Submitted> {
+    let (mut ctx, now) = (Context::new(app), Timestamp::now());
+    existing.retain_mut(is_active);
+    ctx.active = existing;
+    let admission = lookup(app, &spec.kind)?.workflow.admit(&mut ctx, caller, &spec.params).await?;
+    if admission.approval_ttl.is_some() {
+        require_person(caller)?;
+        check_approval_queue(&ctx.active, &spec)?;
+    }
+    let epoch = spec.unit().and_then(|unit| Some(app.cache().units.get(&unit)?.status.epoch));
+    let name = generate_name(&spec.kind, &spec.target.name);
+    let mut operation =
+        dujiang_workflow::request(&name, spec, &admission.summary, admission.approval_ttl, now);
+    (operation.metadata.uid, operation.metadata.created_at) = (Uuid::new_v4().to_string(), Some(now));
+    let event = &mut operation.status.events[0];
+    (event.epoch, event.rules) = (epoch.unwrap_or_default(), admission.rules);
+    if let Some(approval) = &mut operation.status.approval {
+        approval.data_loss = admission.data_loss;
+    }
+    crate::admission::admit_created(app, caller, operation.to_document()).await?;
+    Ok(Submitted { txn: Txn::new(), response: OperationResponse { operation, password_share: None }, ctx })
+}
+
+/// Approves an operation after validating it again, because its preconditions may have changed while it waited.
+pub(super) async fn approve(
+    app: &App,
+    caller: &Caller,
+    mut operation: Operation,
+) -> ApiResult<OperationResponse> {
+    require_person(caller)?;
+    dujiang_workflow::approve(&mut operation, &caller.name, Timestamp::now())?;
+    let mut ctx = Context::new(app);
+    ctx.active = list(app).await?;
+    ctx.active.retain_mut(|other| other.status.state != OperationState::Awaiting && is_active(other));
+    lookup(app, &operation.spec.kind)?.workflow.admit(&mut ctx, caller, &operation.spec.params).await?;
+    let key = share_key(&operation);
+    let share =
+        app.store().get(&key).await?.and_then(|entry| serde_json::from_slice::<Value>(&entry.value).ok());
+    ctx.password_share = share.and_then(|share| share["secret"].as_str().map(str::to_owned));
+    let response = OperationResponse { operation, password_share: None };
+    let response = Submitted { txn: Txn::new().delete(key), response, ctx }.commit(app).await?;
+    let (operation, requested_by) = (response.operation.name(), &response.operation.spec.requested_by);
+    tracing::warn!(operation, requested_by, approved_by = caller.name, "operation approved");
+    Ok(response)
+}
+
+/// Denies service accounts, whose token's creator could otherwise act as both requester and approver.
+pub fn require_person(caller: &Caller) -> ApiResult<()> {
+    if caller.is_service_account() {
+        return Err(ApiError::new(
+            Code::Forbidden,
+            "a service account cannot take part in four-eyes approval; sign in as a user",
+        ));
+    }
+    Ok(())
+}
+
+/// Reads all operations from the store. Corrupt ones are skipped so that they cannot block new requests.
+pub(super) async fn list(app: &App) -> ApiResult<Vec<Operation>> {
+    let listing = app.store().list(&OperationSpec::key("")).await?;
+    Ok(listing.entries.iter().filter_map(|entry| resources::decode(entry).ok()).collect())
+}
+
+/// The key of the requester's password share.
+pub(super) fn share_key(operation: &Operation) -> String {
+    format!("password-shares/{}", operation.name())
+}
+
+fn is_active(operation: &mut Operation) -> bool {
+    dujiang_workflow::expire(&mut operation.status, Timestamp::now());
+    !operation.status.state.is_finished()
+}
+
+fn check_approval_queue(active: &[Operation], spec: &OperationSpec) -> ApiResult<()> {
+    let awaiting = || active.iter().filter(|other| other.status.state == OperationState::Awaiting);
+    let detail =
+        match awaiting().find(|other| other.spec.kind == spec.kind && other.spec.params == spec.params) {
+            Some(other) => format!("the identical request {} is already awaiting approval", other.name()),
+            None if awaiting().count() < AWAITING_MAX => return Ok(()),
+            None => format!("{AWAITING_MAX} operations are awaiting approval; approve or reject some first"),
+        };
+    Err(ApiError::new(Code::Rejected, detail))
+}
+
+/// `TYPE-TARGET-SUFFIX`. The suffix is a millisecond timestamp and 16 random bits, so names sort by time.
+fn generate_name(kind: &str, target: &str) -> String {
+    let id = Uuid::now_v7().simple().to_string();
+    let prefix: String = format!("{kind}-{target}").chars().take(NAME_PREFIX_MAX).collect();
+    format!("{prefix}-{}{}", &id[..12], &id[28..])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn generates_valid_unique_names() {
+        for unit in ["u".to_owned(), "u".repeat(63), format!("{}-{}", "u".repeat(39), "x".repeat(20))] {
+            let (first, second) = (generate_name("delete", &unit), generate_name("delete", &unit));
+            assert_ne!(first, second);
+            dujiang_api::OperationId::new(first).unwrap();
+        }
+    }
+}

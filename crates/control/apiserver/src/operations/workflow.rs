@@ -1,0 +1,236 @@
+//! The [`Workflow`] trait that each operation type implements, and the registry of workflows.
+
+use std::collections::BTreeMap;
+use std::marker::PhantomData;
+use std::sync::Arc;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::kind::{collect_schemas, json_schema};
+use dujiang_api::operation::{Operation, OperationSpec, Params, StepInfo, Target, Verdict, WorkflowInfo};
+use dujiang_api::rpo::PotentialDataLoss;
+use dujiang_api::unit::{Unit, UnitSpec};
+use dujiang_api::{UnitId, validation};
+use dujiang_store::Txn;
+use dujiang_workflow::{Progress, Step};
+use serde_json::Value;
+use utoipa::ToSchema as _;
+
+use crate::caller::Caller;
+use crate::cell::WriteGuard;
+use crate::error::{ApiError, ApiResult};
+use crate::state::App;
+
+/// An operation type. Register it with [`Workflows::register`].
+#[async_trait]
+pub trait Workflow: Send + Sync + 'static {
+    /// Its parameters, which also give its name and target.
+    type Params: Params;
+    /// Its step enum; `()` for a single step.
+    type Step: Copy + Send + Sync;
+
+    /// Its steps, in order.
+    const STEPS: &'static [Step<Self::Step>];
+    /// Where its steps run.
+    const EXECUTION: Execution;
+    /// The permission to request it with `POST /v1/operations`; `None` if only the server starts it.
+    const ACTION: Option<Action>;
+    /// Whether the server signs a report when an operation finishes.
+    const EVIDENCE: bool = true;
+
+    /// Validates a request and decides whether it needs approval. Runs under the write lock, and again on approval.
+    async fn admit(ctx: &mut Context, caller: &Caller, params: &Self::Params) -> ApiResult<Admission>;
+
+    /// Makes one short, idempotent attempt at a step. A 5xx error is retried; any other error fails the step.
+    async fn run(
+        ctx: &mut Context,
+        params: &Self::Params,
+        step: Self::Step,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress>;
+
+    /// Reverts a step, idempotently. Not needed for the uncommitted [`Context::txn`] of a failed step.
+    async fn undo(_ctx: &mut Context, _params: &Self::Params, _step: Self::Step) -> ApiResult<()> {
+        Ok(())
+    }
+}
+
+/// Where the steps of a workflow run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Execution {
+    /// The first step commits with the request or its approval, and its error fails that call. The leader runs the rest.
+    Inline,
+    /// The leader runs all steps.
+    Background,
+    /// Another process drives the operation and reports with `PUT /v1/operations/{name}/status`.
+    Remote,
+}
+
+/// A workflow's acceptance of a request.
+#[derive(Debug, Default)]
+pub struct Admission {
+    /// What the operation will do, for its approver.
+    pub summary: String,
+    /// Requires four-eyes approval within this time.
+    pub approval_ttl: Option<Duration>,
+    /// The data that the operation may lose.
+    pub data_loss: Option<PotentialDataLoss>,
+    /// Verdicts of the safety rules that it overrides.
+    pub rules: Vec<Verdict>,
+}
+
+impl Admission {
+    /// Accepts a request without approval.
+    pub fn new(summary: impl Into<String>) -> Self {
+        Self { summary: summary.into(), ..Self::default() }
+    }
+
+    /// Requires approval within `ttl`, if given.
+    #[must_use]
+    pub fn approval(self, ttl: impl Into<Option<Duration>>) -> Self {
+        Self { approval_ttl: ttl.into(), ..self }
+    }
+}
+
+/// The environment of one admission or step.
+pub struct Context {
+    /// The server.
+    pub app: App,
+    /// Writes that commit atomically with the operation's progress.
+    pub txn: Txn,
+    /// During admission, all other unfinished operations.
+    pub active: Vec<Operation>,
+    /// A secret for the caller. On approval, the step first finds the requester's here.
+    pub password_share: Option<String>,
+    unit_lock: Option<WriteGuard>,
+}
+
+impl Context {
+    pub(super) fn new(app: &App) -> Self {
+        Self { app: app.clone(), txn: Txn::new(), active: Vec::new(), password_share: None, unit_lock: None }
+    }
+
+    /// Reads a unit and blocks its controller until the step commits. At most one unit is locked at a time.
+    pub async fn lock_unit(&mut self, id: &UnitId) -> ApiResult<Unit> {
+        self.unit_lock = None;
+        self.unit_lock = Some(self.app.unit(id).lock().await);
+        self.app.require::<UnitSpec>(id.as_str()).await
+    }
+
+    /// Commits the staged writes with `operation`, whose revision is checked and updated.
+    pub(super) async fn commit(&mut self, operation: &mut Operation) -> ApiResult<()> {
+        let (mut txn, _lock) = (std::mem::take(&mut self.txn), self.unit_lock.take());
+        txn.save(operation)?;
+        operation.metadata.revision = self.app.commit(txn).await?;
+        Ok(())
+    }
+}
+
+/// A [`Workflow`] with JSON parameters and step indexes.
+#[async_trait]
+pub(super) trait DynWorkflow: Send + Sync {
+    /// Validates and defaults the parameters.
+    fn decode(&self, params: &Value) -> ApiResult<OperationSpec>;
+    async fn admit(&self, ctx: &mut Context, caller: &Caller, params: &Value) -> ApiResult<Admission>;
+    async fn run(&self, ctx: &mut Context, step: usize, operation: &mut Operation) -> ApiResult<Progress>;
+    async fn undo(&self, ctx: &mut Context, step: usize, params: &Value) -> ApiResult<()>;
+}
+
+fn decode<W: Workflow>(params: &Value) -> ApiResult<W::Params> {
+    validation::decode("params", params).map_err(|error| ApiError::from(vec![error]))
+}
+
+#[async_trait]
+impl<W: Workflow> DynWorkflow for PhantomData<W> {
+    fn decode(&self, params: &Value) -> ApiResult<OperationSpec> {
+        Ok(OperationSpec::new(&decode::<W>(params)?))
+    }
+
+    async fn admit(&self, ctx: &mut Context, caller: &Caller, params: &Value) -> ApiResult<Admission> {
+        W::admit(ctx, caller, &decode::<W>(params)?).await
+    }
+
+    async fn run(&self, ctx: &mut Context, step: usize, operation: &mut Operation) -> ApiResult<Progress> {
+        W::run(ctx, &decode::<W>(&operation.spec.params)?, W::STEPS[step].id, operation).await
+    }
+
+    async fn undo(&self, ctx: &mut Context, step: usize, params: &Value) -> ApiResult<()> {
+        W::undo(ctx, &decode::<W>(params)?, W::STEPS[step].id).await
+    }
+}
+
+/// An entry of the registry.
+#[derive(Clone)]
+pub(super) struct Registration {
+    pub(super) workflow: Arc<dyn DynWorkflow>,
+    pub(super) steps: Vec<Step<usize>>,
+    pub(super) execution: Execution,
+    pub(super) action: Option<Action>,
+    evidence: bool,
+    schema: fn() -> Value,
+}
+
+/// The workflows of a server, by operation type.
+#[derive(Clone, Default)]
+pub struct Workflows(BTreeMap<&'static str, Registration>);
+
+impl Workflows {
+    /// Adds a workflow. Panics if its type is taken.
+    pub fn register<W: Workflow>(&mut self) {
+        let indexed = |(id, step): (usize, &Step<W::Step>)| Step {
+            id,
+            name: step.name,
+            timeout: step.timeout,
+            irreversible: step.irreversible,
+        };
+        let registration = Registration {
+            workflow: Arc::new(PhantomData::<W>),
+            steps: W::STEPS.iter().enumerate().map(indexed).collect(),
+            execution: W::EXECUTION,
+            action: W::ACTION,
+            evidence: W::EVIDENCE,
+            schema: || json_schema(&W::Params::name(), collect_schemas::<W::Params>),
+        };
+        let kind = W::Params::TYPE;
+        assert!(self.0.insert(kind, registration).is_none(), "workflow {kind} is registered twice");
+    }
+
+    /// Describes all workflows.
+    pub fn describe(&self) -> Vec<WorkflowInfo> {
+        let step = |step: &Step<usize>| StepInfo {
+            name: step.name.to_owned(),
+            timeout_s: step.timeout.map(|timeout| timeout.as_secs()),
+            irreversible: step.irreversible,
+        };
+        let info = |(kind, entry): (&&str, &Registration)| WorkflowInfo {
+            kind: (*kind).to_owned(),
+            requestable: entry.action.is_some(),
+            action: entry.action.map(|action| action.to_string()),
+            schema: (entry.schema)(),
+            steps: entry.steps.iter().map(step).collect(),
+        };
+        self.0.iter().map(info).collect()
+    }
+
+    /// True if the server signs a report for operations of this type.
+    pub fn yields_evidence(&self, kind: &str) -> bool {
+        self.0.get(kind).is_some_and(|entry| entry.evidence)
+    }
+}
+
+/// Finds a workflow, or fails with the list of types.
+pub(super) fn lookup<'a>(app: &'a App, kind: &str) -> ApiResult<&'a Registration> {
+    let Workflows(all) = app.extension();
+    all.get(kind).ok_or_else(|| {
+        let kinds: Vec<&str> = all.keys().copied().collect();
+        ApiError::invalid(format!("type: unknown workflow {kind:?}; expected one of {}", kinds.join(", ")))
+    })
+}
+
+/// The action and target under which a `POST /v1/operations` with this body is authorized and audited.
+pub(crate) fn action_for(app: &App, body: &[u8]) -> Option<(Action, Target)> {
+    let request: OperationSpec = serde_json::from_slice(body).ok()?;
+    let entry = lookup(app, &request.kind).ok()?;
+    Some((entry.action?, entry.workflow.decode(&request.params).ok()?.target))
+}

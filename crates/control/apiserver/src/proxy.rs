@@ -1,0 +1,89 @@
+//! Reverse proxy to other platform services: writes go to the leader, and telemetry queries to a collector.
+
+use std::net::IpAddr;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::http::{HeaderMap, HeaderName};
+use axum::response::{IntoResponse, Response};
+use dujiang_api::Code;
+
+use crate::body;
+use crate::error::{ApiError, ApiResult, chain, not_leader};
+use crate::state::App;
+
+/// Header with the client address of a request forwarded to the leader.
+pub(crate) const FROM: &str = "dujiang-from";
+/// Time to a collector's response headers. It leaves time to try a second collector.
+const COLLECTOR_TIMEOUT: Duration = Duration::from_secs(9);
+const LEADER_HEADERS: &[&str] = &[
+    "authorization",
+    "content-type",
+    "cookie",
+    "if-match",
+    "if-none-match",
+    "idempotency-key",
+    "x-csrf-token",
+];
+const COLLECTOR_HEADERS: &[&str] = &["content-type", "accept-encoding"];
+const RESPONSE_HEADERS: &[&str] =
+    &["content-type", "content-encoding", "cache-control", "etag", "retry-after", "idempotency-replayed"];
+
+/// Forwards a request to the leader, which authenticates the session again.
+pub(crate) async fn to_leader(app: &App, from: IpAddr, request: Request) -> ApiResult<Response> {
+    // In a replicated control plane each server is named after its data center.
+    let (cache, name) = (app.cache(), app.leader.name());
+    let leader = cache.datacenters.values().find(|dc| dc.name() == name).ok_or_else(not_leader)?;
+    let failed = |error: reqwest::Error| {
+        tracing::warn!(error = chain(&error), "cannot forward a request to the leader");
+        if error.is_connect() {
+            return not_leader();
+        }
+        ApiError::new(
+            Code::OutcomeUnknown,
+            "the leader did not respond; check whether the change took effect",
+        )
+    };
+    let (parts, body) = request.into_parts();
+    let request =
+        app.peers.request(parts.method, format!("https://{}{}", leader.spec.control_address(), parts.uri));
+    let request = request.headers(select(&parts.headers, LEADER_HEADERS)).header(FROM, from.to_string());
+    let response = request.body(body::read(body).await?).send().await.map_err(failed)?;
+    let (status, headers) = (response.status(), select(response.headers(), RESPONSE_HEADERS));
+    Ok((status, headers, Body::from(response.bytes().await.map_err(failed)?)).into_response())
+}
+
+/// Forwards a query to the first collector that can serve it. Every collector has all data.
+pub(crate) async fn to_collector(app: &App, request: Request) -> ApiResult<Response> {
+    let (parts, body) = request.into_parts();
+    let body = body::read(body).await?;
+    for dc in app.data_centers_nearest_first() {
+        let address = dc.spec.telemetry_address();
+        let request = app.collectors.request(parts.method.clone(), format!("https://{address}{}", parts.uri));
+        let request = request.headers(select(&parts.headers, COLLECTOR_HEADERS)).body(body.clone());
+        match tokio::time::timeout(COLLECTOR_TIMEOUT, request.send()).await {
+            Ok(Ok(response)) if response.status() == Code::MetricsUnavailable.status() => {}
+            Ok(Ok(response)) => {
+                let (status, headers) = (response.status(), select(response.headers(), RESPONSE_HEADERS));
+                return Ok((status, headers, Body::from_stream(response.bytes_stream())).into_response());
+            }
+            Ok(Err(error)) => {
+                tracing::debug!(%address, error = chain(&error), "telemetry collector unreachable")
+            }
+            Err(_) => tracing::warn!(%address, "telemetry collector timed out"),
+        }
+    }
+    Err(ApiError::new(
+        Code::MetricsUnavailable,
+        "no telemetry collector is reachable; see `dujiang logs telemetry`",
+    ))
+}
+
+/// Copies the named headers.
+pub(crate) fn select(headers: &HeaderMap, names: &[&'static str]) -> HeaderMap {
+    names
+        .iter()
+        .filter_map(|name| Some((HeaderName::from_static(name), headers.get(*name)?.clone())))
+        .collect()
+}

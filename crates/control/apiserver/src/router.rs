@@ -1,0 +1,55 @@
+//! Route registration. Every route declares the action under which it is authorized and audited.
+
+use std::collections::HashMap;
+
+use axum::http::Method;
+use dujiang_access::Action;
+use utoipa_axum::router::{OpenApiRouter, UtoipaMethodRouter};
+
+use crate::state::App;
+
+/// How a route is authorized.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Endpoint {
+    pub(crate) action: Action,
+    /// Whether the body names the target, so that the handler completes the authorization.
+    pub(crate) deferred: bool,
+}
+
+/// Endpoints by method and path pattern. A request without one is rejected.
+pub(crate) type Endpoints = HashMap<(Method, String), Endpoint>;
+
+/// The routes of a server.
+#[derive(Default)]
+pub struct Routes {
+    pub(crate) router: OpenApiRouter<App>,
+    pub(crate) endpoints: Endpoints,
+}
+
+impl Routes {
+    /// Adds the handlers of a `utoipa_axum::routes!` call.
+    pub fn add(&mut self, action: Action, handlers: UtoipaMethodRouter<App>) -> &mut Self {
+        self.insert(Endpoint { action, deferred: false }, handlers)
+    }
+
+    /// Adds handlers that take an `UnauthorizedBody`.
+    pub fn add_deferred(&mut self, action: Action, handlers: UtoipaMethodRouter<App>) -> &mut Self {
+        self.insert(Endpoint { action, deferred: true }, handlers)
+    }
+
+    fn insert(&mut self, endpoint: Endpoint, handlers: UtoipaMethodRouter<App>) -> &mut Self {
+        for (path, item) in &handlers.1.paths {
+            for (method, operation) in [
+                (Method::GET, &item.get),
+                (Method::HEAD, &item.get),
+                (Method::PUT, &item.put),
+                (Method::POST, &item.post),
+                (Method::DELETE, &item.delete),
+            ] {
+                self.endpoints.extend(operation.as_ref().map(|_| ((method, path.clone()), endpoint)));
+            }
+        }
+        self.router = std::mem::take(&mut self.router).routes(handlers);
+        self
+    }
+}

@@ -1,0 +1,171 @@
+//! Startup and shutdown of the API server: its listeners, middleware stack and background tasks.
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use axum::Router;
+use axum::middleware::{from_fn, from_fn_with_state};
+use dujiang_pki::{Acceptor, AllowedPeers, CertificateReloader, Role, TlsListener};
+use dujiang_service::http::{self, Limits, Listener};
+use dujiang_store::Store;
+use dujiang_unit::Timing;
+use futures_util::FutureExt as _;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+
+use crate::admission::Chain;
+use crate::error::{Error, chain};
+use crate::extensions::Extensions;
+use crate::openapi::OpenApiDocument;
+use crate::state::{App, ServerState, Trust};
+use crate::{console, filters, middleware, tasks};
+
+/// Configuration of [`serve`].
+#[derive(Debug)]
+pub struct Options {
+    /// Credentials and access configuration.
+    pub trust: Trust,
+    /// This server's name in the leader election.
+    pub name: String,
+    /// Address of the mTLS listener; port 0 picks a free port.
+    pub listen: SocketAddr,
+    /// Address of the console listener.
+    pub console: Option<SocketAddr>,
+    /// PEM file with the console's certificate chain and key. Required outside loopback.
+    pub certificate: Option<PathBuf>,
+    /// Store URL: `redb:PATH` or `etcd:URL,URL`.
+    pub store: String,
+    /// Lease durations and failover timeouts.
+    pub timing: Timing,
+}
+
+/// Runs a server until SIGTERM or SIGINT.
+pub async fn serve(options: Options, extensions: Extensions) -> Result<(), Error> {
+    let Options { trust, name, listen, console, certificate, store, timing } = options;
+    let signal = dujiang_service::shutdown_signal().map_err(Error::Signal)?;
+    let store = dujiang_store::open(&store, &trust.store_identity()?).await?;
+    let mut server = Server::start(store, name, listen, timing, trust, extensions).await?;
+    // Primaries depend on this server's leases, so a console failure is not fatal.
+    if let Some(address) = console
+        && let Err(error) = server.open_console(address, certificate).await
+    {
+        tracing::error!(error = chain(&error), "cannot start the console");
+    }
+    tokio::select! {
+        () = signal => {}
+        Some(result) = server.tasks.join_next() => return Err(result.unwrap_or(Error::Ended { task: "background" })),
+        Some(_) = server.listeners.join_next() => return Err(Error::Ended { task: "listener" }),
+    }
+    tracing::info!("API server shutting down");
+    server.shutdown().await;
+    Ok(())
+}
+
+/// A running API server. Dropping it is equivalent to a crash.
+#[derive(Debug)]
+pub struct Server {
+    app: App,
+    router: Router,
+    listeners: JoinSet<()>,
+    tasks: JoinSet<Error>,
+}
+
+impl Server {
+    /// Starts a server. Several can share an etcd store, and elect a leader.
+    pub async fn start(
+        store: Arc<dyn Store>,
+        name: String,
+        listen: SocketAddr,
+        timing: Timing,
+        trust: Trust,
+        extensions: Extensions,
+    ) -> Result<Self, Error> {
+        let Extensions { kinds, routes, admission, workflows, tasks, mut state } = extensions;
+        let acceptor =
+            Acceptor::new(&trust.identity, AllowedPeers::any().or(AllowedPeers::roles(&[Role::Joiner])))?;
+        let (listener, address) = bind(listen).await?;
+        let (router, openapi) = routes.router.split_for_parts();
+        state.insert(OpenApiDocument::new(&openapi, &kinds));
+        state.insert(routes.endpoints);
+        state.insert(Chain::new(admission));
+        state.insert(workflows);
+        let app = ServerState::load(store, name, address, timing, trust, kinds, state).await?;
+        // A request passes through the layers from last to first.
+        let router = router
+            .method_not_allowed_fallback(middleware::method_not_allowed)
+            .fallback(middleware::not_found)
+            .layer(from_fn_with_state(app.clone(), filters::filter))
+            .layer(from_fn(middleware::run_to_completion))
+            .layer(from_fn(middleware::as_problem))
+            .layer(from_fn_with_state(app.clone(), middleware::access_log))
+            .with_state(app.clone());
+        let mut server =
+            Self { app, router: router.clone(), listeners: JoinSet::new(), tasks: JoinSet::new() };
+        server.listen(TlsListener::mutual(listener, acceptor).close_on_expiry(), router);
+        server.tasks.spawn(tasks::sync_cache(server.app.clone()).map(Error::Store));
+        for (task, run) in tasks {
+            server.tasks.spawn(run(server.app.clone()).map(move |()| Error::Ended { task }));
+        }
+        tracing::info!(%address, "API server listening");
+        Ok(server)
+    }
+
+    /// Opens the console listener and returns its address; see [`Options::certificate`].
+    pub async fn open_console(
+        &mut self,
+        listen: SocketAddr,
+        certificate: Option<PathBuf>,
+    ) -> Result<SocketAddr, Error> {
+        if certificate.is_none() && !listen.ip().is_loopback() {
+            return Err(Error::ConsoleExposed(listen));
+        }
+        let (listener, address) = bind(listen).await?;
+        let api = self.router.clone();
+        match certificate {
+            None => self.listen(listener, console::router(api)),
+            Some(file) => {
+                let reloader = CertificateReloader::open(&[file])?;
+                self.listen(
+                    TlsListener::public(listener, reloader.acceptor()),
+                    console::router_over_tls(api),
+                );
+                self.tasks.spawn(reloader.run().map(|never| match never {}));
+            }
+        }
+        tracing::info!(%address, "console listening");
+        Ok(address)
+    }
+
+    fn listen(&mut self, listener: impl Listener + 'static, router: Router) {
+        let server = http::Server::new(router, Limits::DEFAULT)
+            .with_connection_gauge(self.app.metrics.connections.clone());
+        let mut closing = self.app.closing.subscribe();
+        self.listeners
+            .spawn(server.serve(listener, async move { drop(closing.wait_for(|closing| *closing).await) }));
+    }
+
+    /// Address of the mTLS listener.
+    pub fn address(&self) -> SocketAddr {
+        self.app.address
+    }
+
+    /// The state that handlers and tasks share.
+    pub fn app(&self) -> &App {
+        &self.app
+    }
+
+    /// Stops the controllers, then drains the connections.
+    pub async fn shutdown(mut self) {
+        self.tasks.abort_all();
+        self.app.closing.send_replace(true);
+        while self.listeners.join_next().await.is_some() {}
+    }
+}
+
+async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr), Error> {
+    let failed = |source| Error::Bind { address, source };
+    let listener = TcpListener::bind(address).await.map_err(failed)?;
+    let address = listener.local_addr().map_err(failed)?;
+    Ok((listener, address))
+}

@@ -1,0 +1,296 @@
+//! State shared by all request handlers and background tasks, and their access to the store.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use axum::http::Extensions;
+use dujiang_api::ids::check_name;
+use dujiang_api::platform::DataCenter;
+use dujiang_api::protocol::PlatformSecret;
+use dujiang_api::status::StoreView;
+use dujiang_api::{Code, Document, DynKind, Kind, Object, Registry, ResourceSet, Revision, UnitId};
+use dujiang_pki::{AllowedPeers, CertificateAuthority, Identity, Role, TokenIssuer, http_client};
+use dujiang_routing::RoutingTable;
+use dujiang_service::lock;
+use dujiang_store::fenced::Fenced;
+use dujiang_store::{Entry, Layered, Resources, Store, Txn, TxnOutcome, resources};
+use dujiang_unit::Timing;
+use dujiang_unit::controller::ControllerState;
+use tokio::sync::{Notify, Semaphore, watch};
+
+use crate::audit::{AuditLog, Audited};
+use crate::authn::limits::Limits;
+use crate::authn::oidc::OidcClient;
+use crate::authn::passwords::Hasher;
+use crate::cache::ResourceCache;
+use crate::cell::UnitCell;
+use crate::codec;
+use crate::error::{ApiError, ApiResult, Error};
+use crate::leader::{Leader, ms_between};
+use crate::metrics::Metrics;
+use crate::observed::Observed;
+use crate::policies::PolicyLoader;
+use crate::preflight::PreflightQueue;
+use crate::routing::{next_table, routing_table};
+
+/// Maximum number of concurrent event streams.
+const STREAMS_MAX: usize = 256;
+/// Timeout of a request forwarded to the leader; longer than the leader's own.
+const FORWARD_TIMEOUT: Duration = Duration::from_secs(25);
+/// Connect timeout for collectors and gateways; short, because each data center has one.
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A server's credentials and access configuration.
+#[derive(Debug, Clone)]
+pub struct Trust {
+    /// The server's own certificate and key.
+    pub identity: Identity,
+    /// The CA of platform processes and operators.
+    pub ca: Arc<CertificateAuthority>,
+    /// The CA of etcd members and clients.
+    pub store_ca: Arc<CertificateAuthority>,
+    /// Signs access tokens for applications.
+    pub token_issuer: Arc<TokenIssuer>,
+    /// The secret from which database passwords are derived (ADR 0007).
+    pub secret: PlatformSecret,
+    /// JSON file with an `OidcConfig`; it need not exist.
+    pub oidc_file: PathBuf,
+    /// JSON file with an `AccessSpec`; it need not exist.
+    pub access_file: PathBuf,
+}
+
+impl Trust {
+    /// The server's identity as an etcd client.
+    pub fn store_identity(&self) -> Result<Identity, Error> {
+        Ok(Identity::from_ca(Arc::clone(&self.store_ca), self.identity.name(), &[])?)
+    }
+}
+
+/// The handle that handlers and tasks receive.
+pub type App = Arc<ServerState>;
+
+/// State of a running server.
+#[derive(Debug)]
+pub struct ServerState {
+    /// Typed access to the store. Writes are fenced by the leader's term, and audited within a request.
+    pub resources: Resources,
+    /// The registered kinds.
+    pub kinds: Registry,
+    /// Lease durations and failover timeouts.
+    pub timing: Timing,
+    /// Credentials and access configuration.
+    pub trust: Trust,
+    /// Wakes the unit controller.
+    pub wake: Notify,
+    /// Held from validation to commit, so that two conflicting writes cannot both pass. Only the leader writes.
+    pub write_lock: tokio::sync::Mutex<()>,
+    /// Process metrics.
+    pub metrics: Metrics,
+    /// Leader election.
+    pub leader: Arc<Leader>,
+    /// Authorization policies and access settings.
+    pub policies: PolicyLoader,
+    pub(crate) address: SocketAddr,
+    pub(crate) cache: watch::Sender<Arc<ResourceCache>>,
+    pub(crate) table: watch::Sender<Arc<RoutingTable>>,
+    pub(crate) streams: Arc<Semaphore>,
+    pub(crate) closing: watch::Sender<bool>,
+    pub(crate) size: watch::Sender<Option<StoreView>>,
+    pub(crate) status_json: watch::Sender<Arc<str>>,
+    pub(crate) status_wake: Notify,
+    pub(crate) audit_log: Arc<AuditLog>,
+    pub(crate) hasher: Hasher,
+    pub(crate) limits: Limits,
+    pub(crate) oidc: OidcClient,
+    pub(crate) peers: reqwest::Client,
+    pub(crate) collectors: reqwest::Client,
+    started: Instant,
+    observed: Mutex<Observed>,
+    units: Mutex<BTreeMap<UnitId, Arc<UnitCell>>>,
+    preflight: Mutex<PreflightQueue>,
+    extensions: Extensions,
+}
+
+impl ServerState {
+    /// Fills the cache before anything is served.
+    pub(crate) async fn load(
+        store: Arc<dyn Store>,
+        name: String,
+        address: SocketAddr,
+        timing: Timing,
+        trust: Trust,
+        kinds: Registry,
+        extensions: Extensions,
+    ) -> Result<App, Error> {
+        let cache = ResourceCache::of(&store.list("").await?);
+        let started = Instant::now();
+        let leader = Leader::new(Arc::clone(&store), name, started);
+        let audit_log = Arc::new(AuditLog::new(Arc::clone(&store)));
+        let election = Arc::clone(&leader);
+        let fenced = Arc::new(Fenced::new(store, move || election.fencing_token()));
+        let client = |role| http_client(&trust.identity, AllowedPeers::roles(&[role]));
+        Ok(Arc::new(Self {
+            resources: Resources::new(Arc::new(Layered(Audited {
+                store: fenced,
+                audit_log: Arc::clone(&audit_log),
+            }))),
+            peers: client(Role::Control)?.timeout(FORWARD_TIMEOUT).build().map_err(Error::Client)?,
+            collectors: client(Role::Telemetry)?
+                .connect_timeout(CONNECT_TIMEOUT)
+                .build()
+                .map_err(Error::Client)?,
+            oidc: OidcClient::new(trust.oidc_file.clone(), trust.identity.clone()),
+            policies: PolicyLoader::new(trust.access_file.clone()),
+            table: watch::Sender::new(Arc::new(routing_table(&cache))),
+            cache: watch::Sender::new(Arc::new(cache)),
+            streams: Arc::new(Semaphore::new(STREAMS_MAX)),
+            closing: watch::Sender::new(false),
+            size: watch::Sender::new(None),
+            status_json: watch::Sender::new(Arc::from("")),
+            status_wake: Notify::new(),
+            wake: Notify::new(),
+            write_lock: tokio::sync::Mutex::new(()),
+            metrics: Metrics::default(),
+            hasher: Hasher::default(),
+            limits: Limits::default(),
+            observed: Mutex::default(),
+            units: Mutex::default(),
+            preflight: Mutex::default(),
+            kinds,
+            timing,
+            trust,
+            leader,
+            address,
+            audit_log,
+            started,
+            extensions,
+        }))
+    }
+
+    /// A value added with `Extensions::state`. Panics if there is none.
+    pub fn extension<T: Send + Sync + 'static>(&self) -> &T {
+        self.extensions.get().unwrap_or_else(|| panic!("{} is not registered", std::any::type_name::<T>()))
+    }
+
+    /// The store behind [`Self::resources`].
+    pub fn store(&self) -> &Arc<dyn Store> {
+        self.resources.store()
+    }
+
+    /// The kind with this plural, or a 404 error.
+    pub(crate) fn kind(&self, plural: &str) -> ApiResult<&DynKind> {
+        let unknown = || format!("{plural:?} is not a resource kind; see /v1/api-resources");
+        self.kinds.get(plural).ok_or_else(|| ApiError::new(Code::RouteUnknown, unknown()))
+    }
+
+    /// Reads a resource's store entry. An invalid name has none.
+    pub(crate) async fn entry(&self, plural: &str, name: &str) -> ApiResult<Option<Entry>> {
+        if check_name(name).is_err() {
+            return Ok(None);
+        }
+        Ok(self.store().get(&format!("{plural}/{name}")).await?)
+    }
+
+    /// Reads a resource. A corrupt one becomes a placeholder, so that it can still be authorized and deleted.
+    pub(crate) async fn document(&self, kind: &DynKind, name: &str) -> ApiResult<Option<Document>> {
+        let decode = |entry: Entry| {
+            codec::document(&entry).unwrap_or_else(|_| kind.placeholder(name).with_revision(entry.revision))
+        };
+        Ok(self.entry(&kind.info.plural, name).await?.map(decode))
+    }
+
+    /// Reads all resources of some kinds, except corrupt ones.
+    pub(crate) async fn resource_set(&self, plurals: &[&str]) -> ApiResult<ResourceSet> {
+        let mut entries = Vec::new();
+        for plural in plurals {
+            entries.extend(self.store().list(&format!("{plural}/")).await?.entries);
+        }
+        Ok(entries.iter().flat_map(codec::document).collect())
+    }
+
+    /// Reads a resource, or fails with 404.
+    pub async fn require<K: Kind>(&self, name: &str) -> ApiResult<Object<K>> {
+        let entry = self.entry(K::PLURAL, name).await?;
+        Ok(resources::decode(&entry.ok_or_else(|| ApiError::not_found(K::KIND, name))?)?)
+    }
+
+    /// Commits a transaction, or fails with 412 if one of its checks fails.
+    pub async fn commit(&self, txn: Txn) -> ApiResult<Revision> {
+        match self.store().transact(txn).await.map_err(|error| ApiError::of_write(&error))? {
+            TxnOutcome::Committed(revision) => Ok(revision),
+            TxnOutcome::Conflict { key, .. } => Err(ApiError::new(
+                Code::RevisionConflict,
+                format!("{key} was modified concurrently; try again"),
+            )),
+        }
+    }
+
+    /// Writes a resource that is unchanged since it was read, and returns it with its new revision.
+    pub async fn save<K: Kind>(&self, resource: Object<K>) -> ApiResult<Object<K>> {
+        let mut txn = Txn::new();
+        txn.save(&resource)?;
+        Ok(resource.with_revision(self.commit(txn).await?))
+    }
+
+    /// Milliseconds since startup. The clock may stop during suspend, which only lengthens waits for lease expiry.
+    pub fn now_ms(&self) -> u64 {
+        ms_between(self.started, Instant::now())
+    }
+
+    /// Milliseconds since `at`.
+    pub fn age_ms(&self, at: Instant) -> u64 {
+        self.now_ms().saturating_sub(ms_between(self.started, at))
+    }
+
+    /// The cached resources. They may be stale, so writes based on them must check revisions.
+    pub fn cache(&self) -> Arc<ResourceCache> {
+        self.cache.borrow().clone()
+    }
+
+    /// All data centers, starting with this server's.
+    pub(crate) fn data_centers_nearest_first(&self) -> Vec<DataCenter> {
+        let mut all = Vec::from_iter(self.cache().datacenters.clone());
+        all.sort_by_key(|(dc, _)| Some(dc) != self.trust.identity.name().dc());
+        all.into_iter().map(|(_, data_center)| data_center).collect()
+    }
+
+    /// The latest reports.
+    pub fn observed(&self) -> MutexGuard<'_, Observed> {
+        lock(&self.observed)
+    }
+
+    /// The pending preflight checks.
+    pub fn preflight(&self) -> MutexGuard<'_, PreflightQueue> {
+        lock(&self.preflight)
+    }
+
+    /// A unit's in-memory state. Call it only for existing units, to bound memory.
+    pub fn unit(&self, unit: &UnitId) -> Arc<UnitCell> {
+        let create = || Arc::new(UnitCell::new(ControllerState::new(self.now_ms())));
+        Arc::clone(lock(&self.units).entry(unit.clone()).or_insert_with(create))
+    }
+
+    /// Drops the state of deleted units.
+    pub fn retain_units(&self, cache: &ResourceCache) {
+        lock(&self.units).retain(|unit, _| cache.units.contains_key(unit));
+    }
+
+    /// Resets all unit state for a new term, accounting for the previous leader's leases.
+    pub(crate) fn reset_units(&self) {
+        let previous = self.leader.previous_term();
+        let create = || Arc::new(UnitCell::new(ControllerState::after(previous.clone(), self.now_ms())));
+        *lock(&self.units) = self.cache().units.keys().map(|unit| (unit.clone(), create())).collect();
+    }
+
+    /// Replaces the cache and updates the routing table.
+    pub(crate) fn publish(&self, cache: ResourceCache) {
+        self.table.send_if_modified(|table| {
+            next_table(table, &cache).map(|next| *table = Arc::new(next)).is_some()
+        });
+        self.cache.send_replace(Arc::new(cache));
+        self.wake.notify_one();
+    }
+}

@@ -1,0 +1,79 @@
+//! Monitors the size of the store and raises an alarm before it is full.
+
+use std::time::Duration;
+
+use dujiang_api::status::StoreView;
+use dujiang_store::Size;
+
+use crate::error::chain;
+use crate::state::App;
+
+/// Measurement interval.
+const INTERVAL: Duration = Duration::from_secs(10);
+/// Alarm threshold as a percentage of the quota. It leaves a busy platform several weeks.
+const WARN_PERCENT: u64 = 60;
+const REMEDY: &str = "run `dujiang store compact`, and check `dujiang get operations` for the cause";
+
+/// Measures the store periodically.
+pub(crate) async fn run(app: App) {
+    let mut tick = tokio::time::interval(INTERVAL);
+    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        tick.tick().await;
+        if let Err(error) = measure(&app).await {
+            tracing::debug!(error = chain(&error), "cannot measure the store");
+        }
+    }
+}
+
+/// Measures the store once and logs a change of the alarm.
+pub(crate) async fn measure(app: &App) -> dujiang_store::Result<()> {
+    let size = app.store().size().await?;
+    let view = StoreView { bytes: size.bytes, quota_bytes: size.quota_bytes, alarm: alarm(&size) };
+    let before = app.size.send_replace(Some(view.clone()));
+    let was_raised = before.is_some_and(|before| before.alarm.is_some());
+    match &view.alarm {
+        Some(alarm) if !was_raised => {
+            tracing::error!(bytes = view.bytes, quota = view.quota_bytes, alarm, "store size");
+        }
+        None if was_raised => tracing::info!(bytes = view.bytes, "store size alarm cleared"),
+        _ => {}
+    }
+    Ok(())
+}
+
+/// The alarm message, if the size warrants one.
+fn alarm(size: &Size) -> Option<String> {
+    let mib = |bytes: u64| bytes >> 20;
+    if !size.alarms.is_empty() {
+        let names = size.alarms.join(", ");
+        return Some(format!("etcd has raised {names} and rejects writes, which blocks failover: {REMEDY}"));
+    }
+    let percent = size.bytes.saturating_mul(100) / size.quota_bytes.max(1);
+    (percent >= WARN_PERCENT).then(|| {
+        let (bytes, quota) = (mib(size.bytes), mib(size.quota_bytes));
+        format!(
+            "the store uses {bytes} of {quota} MiB ({percent} %), and a full store blocks failover: {REMEDY}"
+        )
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn alarms_on_threshold_and_etcd_alarm() {
+        let size = |mib: u64, alarms: &[&str]| Size {
+            bytes: mib << 20,
+            quota_bytes: 512 << 20,
+            alarms: alarms.iter().map(|&alarm| alarm.to_owned()).collect(),
+        };
+        assert_eq!(alarm(&size(0, &[])), None);
+        assert_eq!(alarm(&size(307, &[])), None);
+        assert!(alarm(&size(308, &[])).unwrap().contains("308 of 512 MiB (60 %)"));
+        assert!(alarm(&size(700, &[])).unwrap().contains("136 %"));
+        assert!(alarm(&size(1, &["NOSPACE"])).unwrap().contains("NOSPACE"));
+        assert!(alarm(&Size { bytes: 1, quota_bytes: 0, alarms: vec![] }).is_some(), "a zero quota is full");
+    }
+}

@@ -1,0 +1,111 @@
+//! Server-sent event streams, with limits on their number, buffer size and stall time.
+
+use std::convert::Infallible;
+use std::future::Future;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::http::header;
+use axum::response::sse::{Event, KeepAlive, Sse};
+use axum::response::{IntoResponse, Response};
+use dujiang_api::{Code, Revision};
+use dujiang_service::http::Disconnect;
+use futures_util::stream;
+use tokio::sync::{OwnedSemaphorePermit, mpsc};
+
+use crate::error::{ApiError, ApiResult, store_unreachable};
+use crate::state::App;
+
+/// Interval of keep-alive comments, by which clients detect a dead connection.
+const KEEP_ALIVE: Duration = Duration::from_secs(3);
+/// Events buffered per stream before backpressure applies.
+const EVENTS_MAX: usize = 64;
+/// A client that reads nothing for this long is disconnected. It can resume.
+const STALL_MAX: Duration = Duration::from_secs(10);
+/// How often a stream checks the server's connection to the store.
+const STORE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+
+/// The sending end of a stream.
+pub(crate) struct Sender {
+    events: mpsc::Sender<Event>,
+    disconnect: Disconnect,
+    app: App,
+    _permit: OwnedSemaphorePermit,
+}
+
+/// The stream has ended.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct Closed;
+
+impl Sender {
+    /// Sends a JSON event, with a revision as its ID.
+    pub(crate) async fn send_json(
+        &self,
+        name: &str,
+        id: Option<Revision>,
+        data: &impl serde::Serialize,
+    ) -> Result<(), Closed> {
+        let event = id.map_or_else(Event::default, |id| Event::default().id(id.to_string()));
+        self.send(event.event(name).json_data(data).map_err(|_| Closed)?).await
+    }
+
+    /// Sends an event, waiting for a reader that is slow but not for one that has stalled.
+    pub(crate) async fn send(&self, event: Event) -> Result<(), Closed> {
+        match self.events.send_timeout(event, STALL_MAX).await {
+            Ok(()) => Ok(()),
+            Err(mpsc::error::SendTimeoutError::Closed(_)) => Err(Closed),
+            Err(mpsc::error::SendTimeoutError::Timeout(_)) => {
+                tracing::info!(stall_s = STALL_MAX.as_secs(), "disconnecting a stalled watch client");
+                // A graceful end would block on the same stalled connection.
+                self.disconnect.now();
+                Err(Closed)
+            }
+        }
+    }
+
+    /// Resolves when the client disconnects, the server shuts down or the store becomes unreachable.
+    pub(crate) async fn closed(&self) {
+        let mut closing = self.app.closing.subscribe();
+        tokio::select! {
+            () = self.events.closed() => {}
+            _ = closing.wait_for(|closing| *closing) => {}
+            () = store_disconnected(&self.app) => {}
+        }
+    }
+}
+
+impl Drop for Sender {
+    fn drop(&mut self) {
+        self.app.metrics.streams.dec();
+    }
+}
+
+/// Resolves when this server's data may be stale, so that the client switches to another server.
+async fn store_disconnected(app: &App) {
+    while app.leader.is_store_reachable() {
+        tokio::time::sleep(STORE_CHECK_INTERVAL).await;
+    }
+}
+
+/// Responds with an event stream that `produce` feeds.
+pub(crate) fn respond<P, F>(app: &App, disconnect: Disconnect, produce: P) -> ApiResult<Response>
+where
+    P: FnOnce(Sender) -> F,
+    F: Future<Output = Result<(), Closed>> + Send + 'static,
+{
+    if !app.leader.is_store_reachable() {
+        return Err(store_unreachable());
+    }
+    let permit = Arc::clone(&app.streams)
+        .try_acquire_owned()
+        .map_err(|_| ApiError::retry_after(1, Code::Overloaded, "too many open watches; try again later"))?;
+    app.metrics.streams.inc();
+    let (events, received) = mpsc::channel(EVENTS_MAX);
+    tokio::spawn(produce(Sender { events, disconnect, app: app.clone(), _permit: permit }));
+    let events = stream::unfold(received, async |mut received: mpsc::Receiver<Event>| {
+        let event = received.recv().await?;
+        Some((Ok::<_, Infallible>(event), received))
+    });
+    let sse = Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE));
+    Ok(([(header::CACHE_CONTROL, "no-store")], sse).into_response())
+}

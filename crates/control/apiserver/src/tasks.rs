@@ -1,0 +1,82 @@
+//! Background loops of every server: cache synchronization, leader election, policy reload and audit summaries.
+
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+use jiff::Timestamp;
+use tokio::time::sleep;
+
+use crate::cache::ResourceCache;
+use crate::error::chain;
+use crate::leader;
+use crate::state::App;
+
+const RELIST_DELAY: Duration = Duration::from_millis(200);
+/// The process exits after a store outage this long, because redb must be reopened after a failed write. It exceeds an etcd election.
+const STORE_OUTAGE_MAX: Duration = Duration::from_secs(10);
+const POLICY_RELOAD_INTERVAL: Duration = Duration::from_secs(2);
+const AUDIT_SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
+
+/// Keeps the cache and the routing table current. Returns only after a lasting store failure.
+pub(crate) async fn sync_cache(app: App) -> dujiang_store::Error {
+    loop {
+        let Err(error) = watch_store(&app).await;
+        tracing::warn!(error = chain(&error), "store watch failed; relisting");
+        let failed_at = Instant::now();
+        loop {
+            sleep(RELIST_DELAY).await;
+            match app.store().list("").await {
+                Ok(listing) => break app.publish(ResourceCache::of(&listing)),
+                Err(error) if failed_at.elapsed() > STORE_OUTAGE_MAX => return error,
+                Err(_) => {}
+            }
+        }
+    }
+}
+
+async fn watch_store(app: &App) -> dujiang_store::Result<Infallible> {
+    let mut watch = app.store().watch("", app.cache().revision).await?;
+    loop {
+        let batch = watch.next().await?;
+        if !batch.events.iter().all(|event| event.key().starts_with(leader::PREFIX)) {
+            let mut cache = ResourceCache::clone(&app.cache());
+            cache.apply(&batch);
+            app.publish(cache);
+        }
+    }
+}
+
+/// Campaigns whenever the leader times out.
+pub(crate) async fn run_election(app: App) {
+    if !app.store().is_shared() {
+        return std::future::pending().await;
+    }
+    loop {
+        let record = app.leader.vacancy().await;
+        // Before the campaign, so that the first decision already accounts for outstanding leases.
+        app.reset_units();
+        if app.leader.campaign(record).await {
+            app.wake.notify_one();
+            app.leader.send_heartbeats().await;
+        }
+    }
+}
+
+pub(crate) async fn reload_policies(app: App) {
+    loop {
+        sleep(POLICY_RELOAD_INTERVAL).await;
+        let app = app.clone();
+        if let Err(error) = tokio::task::spawn_blocking(move || app.policies.reload()).await {
+            tracing::error!(%error, "cannot reload the policies");
+        }
+    }
+}
+
+pub(crate) async fn flush_audit_summaries(app: App) {
+    loop {
+        sleep(AUDIT_SUMMARY_INTERVAL).await;
+        if let Err(error) = app.audit_log.flush_summaries(Timestamp::now()).await {
+            tracing::error!(error = chain(&error), "cannot write audit summaries");
+        }
+    }
+}

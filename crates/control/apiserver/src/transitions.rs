@@ -1,0 +1,73 @@
+//! Recent state transitions of replicas, for evidence timelines. They are in memory only, so a leader change
+//! shortens the timeline.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use dujiang_api::protocol::AgentReport;
+use dujiang_api::report::ReplicaState;
+use dujiang_api::{DcId, Epoch, UnitId};
+use jiff::Timestamp;
+
+/// Transitions retained per unit: enough for several failovers.
+const TRANSITIONS_MAX: usize = 64;
+
+/// The first report of a replica in a new state.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Transition {
+    /// When the report arrived.
+    pub at: Timestamp,
+    /// The replica's data center.
+    pub dc: DcId,
+    /// `primary`, `sealed`, `stopped`, `detached`, `following`, ...
+    pub state: String,
+    /// The epoch, if the state has one.
+    pub epoch: Option<Epoch>,
+}
+
+/// Recent transitions by unit.
+#[derive(Debug, Default)]
+pub struct Transitions(BTreeMap<UnitId, VecDeque<Transition>>);
+
+impl Transitions {
+    /// Records the differences between two consecutive reports of an agent.
+    pub(crate) fn record(&mut self, before: Option<&AgentReport>, now: &AgentReport, at: Timestamp) {
+        for (unit, report) in &now.units {
+            let previous =
+                before.and_then(|before| before.units.get(unit)).map(|before| label(&before.state));
+            let Some((state, epoch)) = label(&report.state) else { continue };
+            if previous.flatten().as_ref() == Some(&(state.clone(), epoch)) {
+                continue;
+            }
+            let transitions = self.0.entry(unit.clone()).or_default();
+            transitions.push_back(Transition { at, dc: now.dc.clone(), state, epoch });
+            if transitions.len() > TRANSITIONS_MAX {
+                transitions.pop_front();
+            }
+        }
+    }
+
+    /// The transitions of a unit's replicas, oldest first.
+    pub fn of(&self, unit: &UnitId) -> Vec<Transition> {
+        self.0.get(unit).into_iter().flatten().cloned().collect()
+    }
+
+    /// Drops deleted units.
+    pub(crate) fn retain(&mut self, exists: impl Fn(&UnitId) -> bool) {
+        self.0.retain(|unit, _| exists(unit));
+    }
+}
+
+/// The name and epoch of a state. A primary counts only once it accepts connections.
+fn label(state: &ReplicaState) -> Option<(String, Option<Epoch>)> {
+    Some(match state {
+        ReplicaState::Preparing { task: work } => (work.clone(), None),
+        ReplicaState::Stopped { sealed: Some(_) } => ("sealed".to_owned(), None),
+        ReplicaState::Stopped { sealed: None } => ("stopped".to_owned(), None),
+        ReplicaState::Starting
+        | ReplicaState::Primary { open: false, .. }
+        | ReplicaState::Following { streaming: false, .. } => return None,
+        ReplicaState::Detached { epoch } => ("detached".to_owned(), Some(*epoch)),
+        ReplicaState::Following { epoch, .. } => ("following".to_owned(), Some(*epoch)),
+        ReplicaState::Primary { epoch, .. } => ("primary".to_owned(), Some(*epoch)),
+    })
+}

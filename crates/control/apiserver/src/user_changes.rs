@@ -1,0 +1,186 @@
+//! Transactions that create, update, reset and delete users, and the rule for when four-eyes approval applies.
+
+use std::collections::BTreeSet;
+
+use dujiang_access::audit::Entry;
+use dujiang_access::{Grant, Role};
+use dujiang_api::ids::check_name;
+use dujiang_api::operation::{UserAccess, UserChange};
+use dujiang_api::platform::DataCenterSpec;
+use dujiang_api::validation::join;
+use dujiang_api::{Code, Kind, Revision};
+use dujiang_store::Txn;
+use jiff::Timestamp;
+use uuid::Uuid;
+
+use crate::authn::users;
+use crate::authn::{factors, passwords};
+use crate::codec::{self, Stored};
+use crate::error::{ApiError, ApiResult};
+use crate::state::App;
+
+/// Maximum number of users.
+const USERS_MAX: usize = 1_000;
+
+/// A change that is ready to commit.
+pub(crate) struct Planned {
+    pub(crate) txn: Txn,
+    /// The new one-time password, or the approver's share of it.
+    pub(crate) password: Option<String>,
+    /// A one-sentence description.
+    pub(crate) summary: String,
+}
+
+/// Builds the transaction for a user change. `share` is the requester's share of a one-time password.
+pub(crate) async fn plan(
+    app: &App,
+    name: &str,
+    change: &UserChange,
+    share: Option<&str>,
+) -> ApiResult<Planned> {
+    let UserChange::Set { display, roles, disabled, service, was, .. } = change else {
+        let Stored { value: user, revision } = require_user(app, name).await?;
+        if *change == UserChange::Delete {
+            let key = users::key(name);
+            let summary = format!("delete user {name} ({})", join(&user.roles));
+            let txn = Txn::new().check(&*key, revision).delete(key).delete(factors::key(name));
+            return Ok(Planned { txn, password: None, summary });
+        }
+        let summary = format!("reset the credentials of {name}");
+        let (password, hash) = one_time_password(app, user.service, share).await?;
+        let activated = user.activated || !user.must_change;
+        let must_change = !user.service;
+        let user = users::User {
+            password: hash,
+            must_change,
+            activated,
+            subject: None,
+            generation: Uuid::new_v4(),
+            ..user
+        };
+        return Ok(Planned {
+            txn: save(name, revision, &user)?.delete(factors::key(name)),
+            password,
+            summary,
+        });
+    };
+    let roles: BTreeSet<Grant> =
+        roles.iter().map(|role| role.parse()).collect::<Result<_, _>>().map_err(ApiError::invalid)?;
+    let new_roles = format!("{}{}", join(&roles), if *disabled { ", disabled" } else { "" });
+    let old = users::get(&**app.store(), name).await?;
+    if old.as_ref().map(|old| access_of(&old.value)) != *was {
+        return Err(conflict_error(app, name).await?);
+    }
+    check_data_centers(app, &roles, old.as_ref().map(|old| &old.value.roles)).await?;
+    if let Some(Stored { value: user, revision }) = old {
+        let disabled_note = if user.disabled { " (disabled)" } else { "" };
+        let summary = format!("change {name}{disabled_note} from {} to {new_roles}", join(&user.roles));
+        // A new generation keeps old sessions invalid after the user is enabled again.
+        let generation = if *disabled { Uuid::new_v4() } else { user.generation };
+        let user = users::User { display: display.clone(), roles, disabled: *disabled, generation, ..user };
+        return Ok(Planned { txn: save(name, revision, &user)?, password: None, summary });
+    }
+    if app.store().list(users::PREFIX).await?.entries.len() >= USERS_MAX {
+        return Err(ApiError::new(
+            Code::Rejected,
+            format!("there are already {USERS_MAX} users; delete unused ones"),
+        ));
+    }
+    let (password, hash) = one_time_password(app, *service, share).await?;
+    let user = users::User {
+        display: display.clone(),
+        roles,
+        disabled: *disabled,
+        service: *service,
+        password: hash,
+        must_change: !service,
+        activated: false,
+        subject: None,
+        generation: Uuid::new_v4(),
+        created_at: Timestamp::now(),
+    };
+    let summary =
+        format!("create {} {name} as {new_roles}", if *service { "service account" } else { "user" });
+    Ok(Planned { txn: save(name, Revision(0), &user)?, password, summary })
+}
+
+/// Builds a conflict error that names the last editor from the audit log.
+pub(crate) async fn conflict_error(app: &App, name: &str) -> ApiResult<ApiError> {
+    let key = users::key(name);
+    let mentions_user =
+        |entry: &Entry| [&entry.before, &entry.after].iter().any(|side| side.get(&key).is_some());
+    let last = app.audit_log.read(None, 1, mentions_user).await?;
+    // An approved change is attributed to its requester.
+    let by = last.first().map_or("another user", |entry| entry.approval.as_deref().unwrap_or(&entry.user));
+    let detail = format!("{name} was changed by {by} in the meantime; review the change and retry");
+    Ok(ApiError::new(Code::RevisionConflict, detail))
+}
+
+pub(crate) fn access_of(user: &users::User) -> UserAccess {
+    UserAccess { roles: user.roles.iter().map(ToString::to_string).collect(), disabled: user.disabled }
+}
+
+/// Checks that newly granted roles refer to existing data centers.
+async fn check_data_centers(
+    app: &App,
+    roles: &BTreeSet<Grant>,
+    previous: Option<&BTreeSet<Grant>>,
+) -> ApiResult<()> {
+    let new = roles.iter().filter(|role| !previous.is_some_and(|previous| previous.contains(role)));
+    for dc in new.filter_map(|role| role.scope.as_ref()) {
+        if app.store().get(&DataCenterSpec::key(dc.as_str())).await?.is_none() {
+            return Err(ApiError::invalid(format!("roles: data center {dc} does not exist")));
+        }
+    }
+    Ok(())
+}
+
+pub(crate) async fn require_user(app: &App, name: &str) -> ApiResult<Stored<users::User>> {
+    let missing = || ApiError::new(Code::NotFound, format!("user {name:?} does not exist"));
+    check_name(name).map_err(|_| missing())?;
+    users::get(&**app.store(), name).await?.ok_or_else(missing)
+}
+
+/// Returns the part of a new one-time password to disclose, and the hash of the whole. Service accounts have
+/// neither.
+async fn one_time_password(
+    app: &App,
+    service: bool,
+    share: Option<&str>,
+) -> ApiResult<(Option<String>, String)> {
+    if service {
+        return Ok((None, String::new()));
+    }
+    let rest = passwords::random();
+    let first = share.map_or_else(passwords::random, str::to_owned);
+    let secret = format!("{first}-{rest}");
+    let hash = app.hasher.acquire().await?.hash(secret.clone()).await?;
+    Ok((Some(if share.is_some() { rest } else { secret }), hash))
+}
+
+/// Writes a user and clears the lockout.
+fn save(name: &str, revision: Revision, user: &users::User) -> ApiResult<Txn> {
+    let key = users::key(name);
+    let txn = Txn::new().check(&*key, revision).put(key, codec::encode(user)?);
+    Ok(txn.delete(users::failures_key(name, false)).delete(users::failures_key(name, true)))
+}
+
+/// Whether four-eyes approval applies: an activated, unscoped approver exists who differs from the caller or from some
+/// administrator. Until then the first administrator works alone.
+pub(crate) async fn approval_required(app: &App, caller: &str) -> ApiResult<bool> {
+    let listing = app.store().list(users::PREFIX).await?;
+    let production = app.policies.spec().production;
+    let (mut requesters, mut approvers) = (BTreeSet::from([caller]), BTreeSet::new());
+    for entry in &listing.entries {
+        let (name, user) = (&entry.key[users::PREFIX.len()..], codec::decode::<users::User>(entry)?.value);
+        let has_role = |role: &Role| user.is_activated() && user.roles.contains(&Grant::from(*role));
+        if has_role(&Role::Administrator) {
+            requesters.insert(name);
+        }
+        // Outside production the first user has every role, and must still be able to work alone.
+        if has_role(&Role::Approver) && (production || !Role::ALL.iter().all(has_role)) {
+            approvers.insert(name);
+        }
+    }
+    Ok(approvers.iter().any(|approver| requesters.iter().any(|requester| requester != approver)))
+}

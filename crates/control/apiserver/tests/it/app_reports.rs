@@ -1,0 +1,90 @@
+//! The proxy for reports that an application declares.
+
+use std::future::IntoFuture as _;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use axum::http::header::CONTENT_TYPE;
+use axum::http::{StatusCode, Uri};
+use axum::{Json, Router};
+use dujiang_api::Code;
+use dujiang_api::error::PROBLEM_MEDIA_TYPE;
+use futures_util::future::join_all;
+use reqwest::Method;
+use serde_json::{Value, json};
+use tokio::net::TcpListener;
+
+use crate::server::{TestServer, application, data_center, problem};
+
+/// A server with an application, and listeners in place of its gateways.
+async fn with_gateways() -> (TestServer, Vec<TcpListener>) {
+    let server = TestServer::start().await;
+    let mut listeners = Vec::new();
+    for (name, number) in [("a", 11), ("b", 12), ("c", 13)] {
+        let listener = TcpListener::bind((format!("127.0.{number}.1"), 0)).await.unwrap();
+        let mut dc_spec = data_center(number);
+        dc_spec["spec"]["gateway"]["port"] = listener.local_addr().unwrap().port().into();
+        dc_spec["spec"]["gateway"]["plain_http"] = true.into();
+        server.put(&format!("/v1/datacenters/{name}"), &dc_spec).await;
+        listeners.push(listener);
+    }
+    let mut shop = application();
+    shop["spec"]["reports"] = json!({"token": {"scopes": ["sales:read"]},
+        "items": [{"name": "sales", "title": "Sales", "path": "/v1/sales", "parameters": ["day"]}]});
+    server.put("/v1/applications/shop", &shop).await;
+    server.wait_for_application().await;
+    (server, listeners)
+}
+
+#[tokio::test]
+async fn proxies_only_declared_reports() {
+    let (server, mut listeners) = with_gateways().await;
+    // The first gateway is down.
+    drop(listeners.remove(0));
+    let echo = Router::new().fallback(|uri: Uri| async move { Json(json!({"request": uri.to_string()})) });
+    tokio::spawn(axum::serve(listeners.remove(0), echo).into_future());
+
+    let report = server.get("/v1/applications/shop/reports/sales?day=2026-12-17").await;
+    assert_eq!(report["request"], "/v1/sales?day=2026-12-17");
+    let undeclared = server.request(Method::GET, "/v1/applications/shop/reports/sales?all=1");
+    assert_eq!(undeclared.send().await.unwrap().status(), 400);
+    for path in ["shop/reports/entries", "shop/reports/..%2Fentries", "other/reports/sales"] {
+        let response = server.request(Method::GET, &format!("/v1/applications/{path}")).send().await.unwrap();
+        assert_eq!(problem(response).await.code, Code::NotFound, "{path}");
+    }
+}
+
+#[tokio::test]
+async fn coalesces_and_caches_reports() {
+    let (server, mut listeners) = with_gateways().await;
+    let read = Arc::new(AtomicUsize::new(0));
+    let count = Arc::clone(&read);
+    let shop = Router::new().fallback(move || {
+        let number = count.fetch_add(1, Ordering::Relaxed);
+        let (status, kind) = match number {
+            0 => (StatusCode::SERVICE_UNAVAILABLE, PROBLEM_MEDIA_TYPE),
+            _ => (StatusCode::OK, "application/json"),
+        };
+        async move {
+            // A slow report stays cached for the rest of the test.
+            tokio::time::sleep(Duration::from_secs(1)).await;
+            (status, [(CONTENT_TYPE, kind)], json!({"number": number}).to_string())
+        }
+    });
+    tokio::spawn(axum::serve(listeners.remove(0), shop).into_future());
+
+    let send = async || {
+        let path = "/v1/applications/shop/reports/sales";
+        let response = server.request(Method::GET, path).send().await.unwrap();
+        assert!(response.headers()["age"].to_str().unwrap().parse::<u32>().is_ok());
+        (response.status().as_u16(), response.json::<Value>().await.unwrap()["number"].clone())
+    };
+    // Failures are not cached.
+    assert_eq!(send().await, (503, json!(0)));
+    for response in join_all((0..20).map(|_| send())).await {
+        assert_eq!(response, (200, json!(1)));
+    }
+    assert_eq!(send().await, (200, json!(1)));
+    assert_eq!(read.load(Ordering::Relaxed), 2);
+}

@@ -1,0 +1,51 @@
+//! Browser tests in `console/browser` that need only an API server.
+
+use std::path::Path;
+use std::process::Stdio;
+
+use dujiang_pki::{JoinToken, SigningRequest};
+use tokio::process::Command;
+
+use crate::browser::{PASSWORD, create_user, signed_in};
+use crate::join::join;
+use crate::server::TestServer;
+
+/// Runs a browser script and returns its output. The screenshot directory is appended to `args`.
+async fn run_script(script: &str, args: &[&str]) -> String {
+    let console = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../../console");
+    assert!(console.join("dist/index.html").exists(), "scripts/build-console builds it");
+    let screenshots = Path::new(env!("CARGO_TARGET_TMPDIR")).join("../console");
+    let mut process = Command::new("node");
+    process.arg(format!("browser/{script}.mjs")).args(args).arg(&screenshots).current_dir(&console);
+    let process = process.stdin(Stdio::null()).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+    let output = process.wait_with_output().await.unwrap();
+    assert!(output.status.success(), "see {}", screenshots.display());
+    String::from_utf8(output.stdout).unwrap()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn manages_users_with_approval() {
+    let mut server = TestServer::with_platform().await;
+    let console = server.open_console().await;
+    let secret = create_user(&server, "admin", &["administrator"]).await;
+    run_script("people", &[&format!("http://{console}"), "admin", &secret]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn adds_data_center_and_unit() {
+    let mut server = TestServer::with_platform().await;
+    let console = server.open_console().await;
+    create_user(&server, "wang", &["member"]).await;
+    signed_in(&server, console, "admin", &["administrator"]).await;
+    signed_in(&server, console, "li", &["approver"]).await;
+    let command = run_script("growth", &[&format!("http://{console}"), PASSWORD]).await;
+    let (_, join_command) = command.split_once(" && ").unwrap();
+    let control = server.url("");
+    assert_eq!(
+        join_command.trim_end(),
+        format!("dujiang agent --dc chengdu-3 --control {control} --join chengdu-3.token")
+    );
+    // The key generated in the browser makes a valid join token.
+    let token = JoinToken::from_line(command.split('\'').nth(1).unwrap()).unwrap();
+    assert_eq!(join(&server, &token, &SigningRequest::new().unwrap()).await.unwrap().status(), 200);
+}

@@ -1,0 +1,246 @@
+//! A kind that exists only in this file gets the whole resource API from one trait implementation and one registration.
+
+use async_trait::async_trait;
+use dujiang_api::discovery::Discovery;
+use dujiang_api::platform::{ApplicationSpec, Empty};
+use dujiang_api::{AppId, Code, FieldErrors, Kind, Object, Reference, ResourceSet};
+use dujiang_apiserver::App;
+use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use reqwest::{Method, Response};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::browser::signed_in;
+use crate::server::{TestServer, application, problem};
+use crate::sse::Reader;
+
+/// A message queue.
+#[derive(Serialize, Deserialize, utoipa::ToSchema)]
+#[serde(deny_unknown_fields)]
+struct QueueSpec {
+    consumer: Option<AppId>,
+    partitions: u16,
+    workers: Option<u16>,
+}
+
+impl Kind for QueueSpec {
+    type Status = Empty;
+
+    const KIND: &'static str = "Queue";
+    const PLURAL: &'static str = "queues";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[("Partitions", "/spec/partitions")];
+    const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL];
+
+    fn initial_status(&self, _now: jiff::Timestamp) -> Empty {
+        Empty {}
+    }
+
+    fn set_defaults(&mut self) {
+        self.workers.get_or_insert(self.partitions);
+    }
+
+    fn validate(
+        new: &Object<Self>,
+        _old: Option<&Object<Self>>,
+        _others: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
+        errors.range("spec.partitions", new.spec.partitions, 1..=64);
+    }
+
+    fn references(queue: &Object<Self>) -> Vec<Reference> {
+        queue
+            .spec
+            .consumer
+            .iter()
+            .map(|name| Reference::to::<ApplicationSpec>("spec.consumer", name))
+            .collect()
+    }
+}
+
+struct WorkerQuota;
+
+#[async_trait]
+impl AdmissionStep for WorkerQuota {
+    async fn admit(&self, _app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+        match request.new.as_ref().and_then(|new| new.spec["workers"].as_u64()) {
+            Some(9..) => Err(ApiError::new(Code::Rejected, "worker quota exceeded")),
+            _ => Ok(()),
+        }
+    }
+}
+
+const PATH: &str = "/v1/queues/orders";
+
+async fn start() -> TestServer {
+    let mut server = TestServer::with_platform().await;
+    server.extend = |extensions| {
+        extensions.kinds.register::<QueueSpec>();
+        extensions.admission.push(Box::new(WorkerQuota));
+    };
+    server.kill();
+    server.restart().await;
+    server
+}
+
+fn queue(partitions: u16, metadata: &Value) -> Value {
+    json!({"apiVersion": "dujiang/v1", "kind": "Queue", "metadata": metadata, "spec": {"partitions": partitions}})
+}
+
+async fn send(server: &TestServer, method: Method, path: &str) -> Response {
+    server.request(method, path).send().await.unwrap()
+}
+
+#[tokio::test]
+async fn has_crud_discovery_schemas_and_audit() {
+    let server = start().await;
+    let created = server.put(PATH, &queue(2, &json!({"uid": "forged", "generation": 7}))).await;
+    assert_eq!((&created["spec"]["workers"], &created["metadata"]["generation"]), (&json!(2), &json!(1)));
+    assert_ne!(created["metadata"]["uid"], "forged");
+    assert_eq!(server.put(PATH, &server.get(PATH).await).await, created, "a round trip changes nothing");
+    assert_eq!(
+        server.put(PATH, &queue(2, &json!({"labels": {"a": "b"}}))).await["metadata"]["generation"],
+        1
+    );
+    let updated = &server.put(PATH, &queue(3, &json!({}))).await["metadata"];
+    assert_eq!((&updated["generation"], &updated["uid"]), (&json!(2), &created["metadata"]["uid"]));
+    assert_eq!(server.get("/v1/audit").await["items"][0]["after"]["queues/orders"]["spec"]["partitions"], 3);
+    assert_eq!(send(&server, Method::DELETE, PATH).await.status(), 204);
+
+    let discovery: Discovery = serde_json::from_value(server.get("/v1/api-resources").await).unwrap();
+    assert_eq!(discovery.find("queue").unwrap().columns[0].cell(&created), "2");
+    assert_eq!(
+        server.get("/v1/schemas/queues").await["$defs"]["QueueSpec"]["required"],
+        json!(["partitions"])
+    );
+    assert!(server.get("/openapi.json").await["components"]["schemas"]["Queue"].is_object());
+}
+
+#[tokio::test]
+async fn runs_admission_steps_in_order() {
+    let server = start().await;
+    for (document, field) in [
+        (queue(65, &json!({})), "spec.partitions"),
+        (queue(1, &json!({"name": "other"})), "metadata.name"),
+        (queue(1, &json!({"lables": {}})), "metadata.lables"),
+        (json!({"kind": "Unit", "spec": {}}), "kind"),
+        (json!({"spec": {"partitions": 1, "consumer": "missing"}}), "spec.consumer"),
+    ] {
+        assert_eq!(problem(server.try_put(PATH, &document).await).await.errors[0].field, field);
+    }
+    assert_eq!(
+        problem(server.try_put(PATH, &queue(9, &json!({}))).await).await.detail,
+        "worker quota exceeded"
+    );
+}
+
+#[tokio::test]
+async fn dry_run_stores_nothing() {
+    let server = start().await;
+    server.put(PATH, &queue(1, &json!({}))).await;
+    let before = server.get("/v1/queues").await;
+    let (dry_run, update) = (format!("{PATH}?dry_run=true"), queue(2, &json!({})));
+    assert_eq!(server.put(&dry_run, &update).await["spec"]["workers"], 2);
+    assert_eq!(server.try_put("/v1/queues/new?dry_run=true", &update).await.status(), 201);
+    assert_eq!(send(&server, Method::DELETE, &dry_run).await.status(), 204);
+    assert_eq!(server.get("/v1/queues").await, before);
+    assert_eq!(server.try_put(&dry_run, &queue(9, &json!({}))).await.status(), 409);
+    assert_eq!(
+        server.try_put(&format!("{PATH}?dryRun=true"), &update).await.status(),
+        400,
+        "a typo must not write"
+    );
+}
+
+#[tokio::test]
+async fn selects_by_label() {
+    let server = start().await;
+    let label = async |name: &str, tier: &str| {
+        server.put(&format!("/v1/queues/{name}"), &queue(1, &json!({"labels": {"tier": tier}}))).await
+    };
+    let (a, _, c) = (label("a", "gold").await, label("b", "tin").await, label("c", "gold").await);
+    let first = server.get("/v1/queues?selector=tier=gold&limit=1").await;
+    let last = server.get("/v1/queues?selector=tier=gold&limit=1&after=a").await;
+    assert_eq!(
+        json!([first["items"], first["next"], last["items"], last["next"]]),
+        json!([[a], "a", [c], null])
+    );
+
+    let mut watch =
+        Reader::open(server.request(Method::GET, "/v1/watch?kinds=queues&selector=tier=gold")).await;
+    assert_eq!(watch.next().await.unwrap().data["items"], json!([a, c]));
+    for name in ["b", "d", "a"] {
+        label(name, "lead").await;
+    }
+    let left = watch.next().await.unwrap();
+    assert_eq!((left.name.as_str(), &left.data["name"]), ("delete", &json!("a")));
+    assert_eq!(label("b", "gold").await, watch.next().await.unwrap().data);
+}
+
+#[tokio::test]
+async fn references_owners_and_finalizers_delay_deletion() {
+    let server = start().await;
+    let parent = "/v1/applications/shop";
+    let uid = &server.get(parent).await["metadata"]["uid"];
+    let owned_by =
+        |uid: &Value| queue(1, &json!({"owners": [{"kind": "Application", "name": "shop", "uid": uid}]}));
+    assert_eq!(server.try_put(PATH, &owned_by(&json!("stale"))).await.status(), 400);
+    for dependent in [json!({"spec": {"partitions": 1, "consumer": "shop"}}), owned_by(uid)] {
+        server.put(PATH, &dependent).await;
+        assert!(problem(send(&server, Method::DELETE, parent).await).await.detail.contains("queues/orders"));
+    }
+    server.put(PATH, &queue(1, &json!({"finalizers": ["drain"]}))).await;
+    assert_eq!(send(&server, Method::DELETE, PATH).await.status(), 200);
+    assert!(server.get(PATH).await["metadata"]["deleted_at"].is_string());
+    server.put(PATH, &queue(1, &json!({"finalizers": []}))).await;
+    assert_eq!(send(&server, Method::GET, PATH).await.status(), 404);
+    assert_eq!(send(&server, Method::DELETE, parent).await.status(), 204);
+}
+
+#[tokio::test]
+async fn is_restricted_by_default() {
+    let mut server = start().await;
+    server.put(PATH, &queue(1, &json!({}))).await;
+    let console = server.open_console().await;
+    let operator = signed_in(&server, console, "li", &["operator"]).await;
+    let requests =
+        |path| [operator.request(Method::GET, path), server.request_as("dc/a/agent", Method::GET, path)];
+    for request in [PATH, "/v1/queues", "/v1/watch?kinds=queues"].into_iter().flat_map(requests) {
+        assert_eq!(request.send().await.unwrap().status(), 403);
+    }
+    for request in requests("/v1/watch") {
+        let snapshot = Reader::open(request).await.next().await.unwrap().data.to_string();
+        assert!(
+            snapshot.contains("DataCenter") && !snapshot.contains("Queue") && !snapshot.contains("argon2")
+        );
+    }
+    assert_eq!(send(&server, Method::GET, "/v1/watch?kinds=users").await.status(), 400);
+    assert_eq!(
+        send(&server, Method::GET, "/v1/%75sers/li").await.status(),
+        404,
+        "credentials are not a kind"
+    );
+}
+
+#[tokio::test]
+async fn reads_only_related_kinds() {
+    let server = start().await;
+    // Background tasks list operations and evidence on their own schedule.
+    let listed = || {
+        let prefixes = std::mem::take(&mut *server.listed_prefixes.lock().unwrap());
+        prefixes
+            .into_iter()
+            .filter(|prefix| !["operations/", "evidence/"].contains(&&**prefix))
+            .collect::<Vec<_>>()
+    };
+    listed();
+    server.put(PATH, &queue(1, &json!({}))).await;
+    assert_eq!(listed(), ["applications/"]);
+    server.put("/v1/applications/shop", &application()).await;
+    assert_eq!(listed(), ["datacenters/", "applications/", "units/"]);
+    Reader::open(server.request(Method::GET, "/v1/watch?kinds=queues,units")).await;
+    assert_eq!(listed(), ["queues/", "units/"]);
+    assert_eq!(send(&server, Method::DELETE, PATH).await.status(), 204);
+    assert_eq!(listed(), ["users/"], "only the approval step lists anything");
+}

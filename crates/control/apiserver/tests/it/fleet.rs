@@ -1,0 +1,219 @@
+//! Minimal fake agents and gateways for three data centers.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use dujiang_api::health::ReplicaHealth;
+use dujiang_api::operation::Operation;
+use dujiang_api::protocol::{AgentReply, AgentReport, GatewayReportRequest};
+use dujiang_api::report::{DataState, GatewayReport, ReplicaReport, ReplicaState, StandbyReport};
+use dujiang_api::unit::{Phase, Unit};
+use dujiang_api::{DcId, Epoch, Lsn, Position, UnitId};
+use reqwest::Method;
+use serde_json::json;
+
+use crate::server::{DEADLINE, TestServer, unit};
+
+pub(crate) const UNIT: &str = "unit-1";
+
+pub(crate) fn dc(name: &str) -> DcId {
+    DcId::new(name).unwrap()
+}
+
+/// State of the fake agents and gateways.
+pub(crate) struct Fleet {
+    pub(crate) alive: BTreeSet<DcId>,
+    session: u32,
+    sequence: u64,
+    /// The last record each agent has seen; kept when the control plane cannot be reached.
+    seen: Option<Unit>,
+    primary_epoch: BTreeMap<DcId, Epoch>,
+    /// Requests in flight of the unit at every gateway.
+    pub(crate) in_flight: u64,
+    pub(crate) leases: BTreeMap<DcId, Epoch>,
+    /// Send time of the last report that renewed a lease.
+    pub(crate) leased_at: Option<Instant>,
+}
+
+impl Fleet {
+    pub(crate) fn new() -> Self {
+        Self {
+            alive: ["a", "b", "c"].map(dc).into(),
+            session: 1,
+            sequence: 0,
+            seen: None,
+            primary_epoch: BTreeMap::new(),
+            in_flight: 0,
+            leases: BTreeMap::new(),
+            leased_at: None,
+        }
+    }
+
+    /// Sends a report from every live agent and gateway, tolerating an unreachable server.
+    pub(crate) async fn tick(&mut self, server: &TestServer) {
+        let Ok(response) = server.request(Method::GET, &format!("/v1/units/{UNIT}")).send().await else {
+            return;
+        };
+        if let Ok(unit) = response.json::<Unit>().await {
+            self.seen = Some(unit);
+        }
+        let Some(unit) = self.seen.clone() else { return };
+        self.sequence += 1;
+        for dc in self.alive.clone() {
+            let report = self.report(&dc, &unit);
+            let sent_at = Instant::now();
+            let sent =
+                server.request(Method::POST, &format!("/v1/agents/{dc}/report")).json(&report).send().await;
+            if let Ok(response) = sent
+                && let Ok(reply) = response.json::<AgentReply>().await
+            {
+                match reply.leases.values().next() {
+                    Some(lease) => {
+                        self.leases.insert(dc.clone(), lease.epoch);
+                        self.leased_at = Some(sent_at);
+                    }
+                    None => drop(self.leases.remove(&dc)),
+                }
+            }
+            self.gateway(server, &dc).await;
+        }
+    }
+
+    async fn gateway(&self, server: &TestServer, dc: &DcId) {
+        let Ok(response) = server.request(Method::GET, "/v1/routing").send().await else { return };
+        let Ok(table) = response.json::<dujiang_routing::RoutingTable>().await else { return };
+        let in_flight = BTreeMap::from([(UnitId::new(UNIT).unwrap(), self.in_flight)]);
+        let report = GatewayReport {
+            table: table.version,
+            in_flight,
+            held: BTreeMap::new(),
+            cutovers: BTreeMap::new(),
+            requests: BTreeMap::new(),
+        };
+        let path = format!("/v1/gateways/{dc}/report");
+        drop(server.request(Method::POST, &path).json(&GatewayReportRequest { report }).send().await);
+    }
+
+    /// The next report of an agent, which the caller sends.
+    pub(crate) fn report_of(&mut self, dc: &DcId) -> AgentReport {
+        self.sequence += 1;
+        let unit = self.seen.clone().unwrap();
+        self.report(dc, &unit)
+    }
+
+    fn report(&mut self, dc: &DcId, unit: &Unit) -> AgentReport {
+        let id = UnitId::new(UNIT).unwrap();
+        let state = self.state(dc, unit);
+        let mut renew = BTreeMap::new();
+        if let ReplicaState::Primary { epoch, .. } = &state {
+            self.primary_epoch.insert(dc.clone(), *epoch);
+            renew.insert(id.clone(), *epoch);
+        }
+        let report = ReplicaReport {
+            revision: unit.metadata.revision,
+            epoch_seen: unit.status.epoch,
+            data: DataState::Present { primary_epoch: self.primary_epoch.get(dc).copied() },
+            health: ReplicaHealth::default(),
+            state,
+            position: Some(Position { timeline: 1, flushed: Lsn(200) }),
+            replayed: Some(Lsn(200)),
+            promised_ms: 0,
+            note: String::new(),
+            error: None,
+            drift: Vec::new(),
+            unverified: None,
+        };
+        AgentReport {
+            dc: dc.clone(),
+            session: format!("session-{}", self.session),
+            sequence: self.sequence,
+            units: BTreeMap::from([(id, report)]),
+            instances: BTreeMap::new(),
+            renew,
+            replica_stats: BTreeMap::new(),
+            host: None,
+            versions: BTreeMap::new(),
+            preflight: None,
+        }
+    }
+
+    fn state(&self, dc: &DcId, unit: &Unit) -> ReplicaState {
+        let status = &unit.status;
+        let at_home = status.home == *dc;
+        match &status.phase {
+            Phase::Electing => ReplicaState::Detached { epoch: status.epoch },
+            Phase::Sealing { .. } if at_home => {
+                ReplicaState::Stopped { sealed: Some(Position { timeline: 1, flushed: Lsn(100) }) }
+            }
+            _ if at_home => {
+                let standby = StandbyReport { streaming: true, flushed: Lsn(200), lag_bytes: 0 };
+                let others = self.alive.iter().filter(|other| *other != dc);
+                ReplicaState::Primary {
+                    epoch: status.epoch,
+                    open: true,
+                    confirmed: status.desired_set().cloned(),
+                    standbys: others.map(|other| (other.clone(), standby.clone())).collect(),
+                }
+            }
+            _ => ReplicaState::Following { from: status.home.clone(), epoch: status.epoch, streaming: true },
+        }
+    }
+
+    /// Ticks until the unit meets the condition.
+    pub(crate) async fn until(
+        &mut self,
+        server: &TestServer,
+        what: &str,
+        condition: impl Fn(&Unit) -> bool,
+    ) -> Unit {
+        let started = Instant::now();
+        loop {
+            self.tick(server).await;
+            if let Some(unit) = self.seen.as_ref().filter(|unit| condition(unit)) {
+                return unit.clone();
+            }
+            assert!(started.elapsed() < DEADLINE, "never {what}; last seen: {:#?}", self.seen);
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    }
+
+    /// Ticks until the unit serves with all its living replicas in the sync set, and returns its record.
+    pub(crate) async fn until_served(&mut self, server: &TestServer) -> Unit {
+        let standbys = self.alive.len() - 1;
+        self.until(server, "serving", |unit| {
+            let set = unit.status.desired_set().map_or(0, |set| set.members.len());
+            unit.status.phase == Phase::Serving && unit.status.claims.len() == 1 && set == standbys
+        })
+        .await
+    }
+}
+
+/// Creates the unit and waits until it is serving.
+pub(crate) async fn serving(server: &TestServer) -> Fleet {
+    server.put(&format!("/v1/units/{UNIT}"), &unit("0-16383", 5401, "synchronous")).await;
+    let mut fleet = Fleet::new();
+    fleet.until_served(server).await;
+    fleet
+}
+
+/// Requests a move and returns the operation's name.
+pub(crate) async fn request_move(server: &TestServer, to: &str) -> String {
+    let body = json!({"type": "move", "params": {"unit": UNIT, "to": to}});
+    let response = server.request(Method::POST, "/v1/operations").json(&body).send().await.unwrap();
+    assert_eq!(response.status(), 201, "{}", response.text().await.unwrap());
+    response.json::<Operation>().await.unwrap().metadata.name
+}
+
+pub(crate) async fn operation(server: &TestServer, name: &str) -> Operation {
+    serde_json::from_value(server.get(&format!("/v1/operations/{name}")).await).unwrap()
+}
+
+pub(crate) async fn operations(server: &TestServer) -> Vec<Operation> {
+    let page = server.get("/v1/operations").await;
+    serde_json::from_value(page["items"].clone()).unwrap()
+}
+
+/// The request body that drains a data center.
+pub(crate) fn drain_of(dc: &str) -> serde_json::Value {
+    json!({"type": "drain", "params": {"dc": dc}})
+}

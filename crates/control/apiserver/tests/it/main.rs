@@ -1,0 +1,35 @@
+//! Integration tests of the API server, over real HTTP and a real store.
+
+#![allow(clippy::unwrap_used, reason = "test helpers fail by panicking")]
+
+mod access_tokens;
+mod app_reports;
+mod app_tokens;
+mod approvals;
+mod audit;
+mod authorization;
+mod browser;
+mod console;
+mod console_tls;
+mod controller;
+mod custom_kind;
+mod drills;
+mod etcd;
+mod evidence;
+mod factors;
+mod fleet;
+mod join;
+mod malformed;
+mod mtls;
+mod oidc;
+mod openapi;
+mod openapi_fuzz;
+mod readiness;
+mod recording_store;
+mod resources;
+mod server;
+mod sessions;
+mod sse;
+mod telemetry;
+mod watches;
+mod workflows;

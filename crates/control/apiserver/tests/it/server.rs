@@ -1,0 +1,323 @@
+//! Test harness: an API server with its store, CA and clients, and sample resources.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use dujiang_api::Problem;
+use dujiang_api::protocol::PlatformSecret;
+use dujiang_apiserver::{Extensions, Server, Trust};
+use dujiang_evidence::{SignatureAlgorithm, Signer};
+use dujiang_failover::Signing;
+use dujiang_pki::testing::TestCa;
+use dujiang_pki::{AllowedPeers, Connector, Role, http_client};
+use dujiang_store::Store;
+use dujiang_unit::Timing;
+use reqwest::{Method, RequestBuilder, Response, StatusCode};
+use serde_json::{Value, json};
+use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
+
+use crate::recording_store::RecordingStore;
+
+/// A generous timeout for a busy machine.
+pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
+
+const ANY_PORT: &str = "127.0.0.1:0";
+
+/// Short timeouts. Reports stay fresh long enough for a busy machine, but expire before a lease.
+pub(crate) fn timing() -> Timing {
+    Timing {
+        lease_ms: 2_000,
+        renew_ms: 100,
+        margin_ms: 200,
+        fresh_ms: 1_500,
+        drain_ms_max: 5_000,
+        seal_ms_max: 8_000,
+        promote_ms_max: 8_000,
+        home_grace_ms: 500,
+        member_lost_ms: 1_000,
+        ..Timing::default()
+    }
+}
+
+fn signing() -> Signing {
+    Signing { key: Signer::generate(SignatureAlgorithm::Ed25519), platform: "test".to_owned() }
+}
+
+pub(crate) struct TestServer {
+    control: Option<Server>,
+    store: String,
+    /// Directory of the embedded store.
+    _dir: Option<tempfile::TempDir>,
+    /// The OIDC configuration file.
+    pub(crate) oidc_file: PathBuf,
+    /// The access settings file.
+    pub(crate) access_file: PathBuf,
+    pub(crate) ca: TestCa,
+    store_ca: TestCa,
+    /// A client with an operator certificate.
+    pub(crate) client: reqwest::Client,
+    /// Clients by identity path.
+    clients: Arc<Mutex<BTreeMap<String, reqwest::Client>>>,
+    /// Customizes the server at its next start.
+    pub(crate) extend: fn(&mut Extensions),
+    /// The key prefixes that the server has listed.
+    pub(crate) listed_prefixes: Arc<Mutex<Vec<String>>>,
+}
+
+impl TestServer {
+    /// Starts a server on an embedded store.
+    pub(crate) async fn start() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let store = format!("redb:{}", dir.path().join("store.redb").display());
+        Self::on_store(store, Some(dir), TestCa::default()).await
+    }
+
+    /// Starts a server on the given store.
+    pub(crate) async fn on_store(store: String, dir: Option<tempfile::TempDir>, store_ca: TestCa) -> Self {
+        let ca = TestCa::default();
+        let client = client_as(&ca, "operator/tester");
+        let clients = Arc::default();
+        let file = |name| dir.as_ref().map(|dir| dir.path().join(name)).unwrap_or_default();
+        let (oidc_file, access_file) = (file("oidc.json"), file("access.json"));
+        let mut server = Self {
+            control: None,
+            store,
+            _dir: dir,
+            oidc_file,
+            access_file,
+            ca,
+            store_ca,
+            client,
+            clients,
+            extend: |_| (),
+            listed_prefixes: Arc::default(),
+        };
+        server.restart().await;
+        server
+    }
+
+    /// Starts a server with three data centers and an application.
+    pub(crate) async fn with_platform() -> Self {
+        let server = Self::start().await;
+        server.make_platform().await;
+        server
+    }
+
+    pub(crate) async fn make_platform(&self) {
+        for (name, number) in [("a", 11), ("b", 12), ("c", 13)] {
+            self.put(&format!("/v1/datacenters/{name}"), &data_center(number)).await;
+        }
+        self.put("/v1/applications/shop", &application()).await;
+        self.wait_for_application().await;
+    }
+
+    /// Waits until the cache contains the application.
+    pub(crate) async fn wait_for_application(&self) {
+        let started = Instant::now();
+        while self.get("/v1/routing").await["applications"]["shop"].is_null() {
+            assert!(started.elapsed() < DEADLINE, "the routing table does not follow");
+        }
+    }
+
+    /// Simulates a crash.
+    pub(crate) fn kill(&mut self) {
+        drop(self.control.take());
+    }
+
+    /// Opens the store, waiting for the previous server to release it.
+    pub(crate) async fn open_store(&self) -> Arc<dyn Store> {
+        let started = Instant::now();
+        loop {
+            match dujiang_store::open(&self.store, &self.store_ca.identity("control")).await {
+                Ok(store) => return store,
+                Err(dujiang_store::Error::Locked { .. }) if started.elapsed() < DEADLINE => {}
+                Err(error) => panic!("{error}"),
+            }
+        }
+    }
+
+    /// Starts the server on the same store and waits for its election.
+    pub(crate) async fn restart(&mut self) {
+        self.start_as("control", ANY_PORT).await;
+        self.wait_for_leadership().await;
+    }
+
+    /// Starts the server without waiting for an election.
+    pub(crate) async fn start_as(&mut self, name: &str, listen: &str) {
+        let listen = listen.parse().unwrap();
+        let store = Arc::new(RecordingStore(self.open_store().await, Arc::clone(&self.listed_prefixes)));
+        let mut extensions = dujiang_failover::extensions(signing());
+        (self.extend)(&mut extensions);
+        let (ca, store_ca) = (self.ca.ca(), self.store_ca.ca());
+        let secret = PlatformSecret("a secret".to_owned());
+        let trust = Trust {
+            identity: self.ca.identity("control"),
+            ca,
+            store_ca,
+            token_issuer: Arc::new(
+                dujiang_pki::TokenIssuer::generate("urn:dujiang:test".to_owned()).unwrap(),
+            ),
+            secret,
+            oidc_file: self.oidc_file.clone(),
+            access_file: self.access_file.clone(),
+        };
+        let started = Server::start(store, name.to_owned(), listen, timing(), trust, extensions).await;
+        self.control = Some(started.unwrap());
+    }
+
+    /// Starts another server on the same store.
+    pub(crate) async fn another(&self, name: &str) -> Self {
+        self.another_at(name, ANY_PORT).await
+    }
+
+    pub(crate) async fn another_at(&self, name: &str, listen: &str) -> Self {
+        let (store, ca, client) = (self.store.clone(), self.ca.clone(), self.client.clone());
+        let (clients, store_ca) = (Arc::clone(&self.clients), self.store_ca.clone());
+        let (oidc_file, access_file) = (self.oidc_file.clone(), self.access_file.clone());
+        let mut server = Self {
+            control: None,
+            store,
+            _dir: None,
+            oidc_file,
+            access_file,
+            ca,
+            store_ca,
+            client,
+            clients,
+            extend: |_| (),
+            listed_prefixes: Arc::default(),
+        };
+        server.start_as(name, listen).await;
+        server
+    }
+
+    pub(crate) async fn is_leader(&self) -> bool {
+        let text = self.request(Method::GET, "/metrics").send().await.unwrap().text().await.unwrap();
+        text.lines().any(|line| line == "dujiang_control_is_leader 1")
+    }
+
+    pub(crate) async fn wait_for_leadership(&self) {
+        let started = Instant::now();
+        while !self.is_leader().await {
+            assert!(started.elapsed() < DEADLINE, "the server was not elected");
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    }
+
+    pub(crate) async fn shutdown(mut self) {
+        self.control.take().unwrap().shutdown().await;
+    }
+
+    /// Opens the console listener and returns its address.
+    pub(crate) async fn open_console(&mut self) -> SocketAddr {
+        self.try_console(ANY_PORT).await.unwrap()
+    }
+
+    pub(crate) async fn try_console(&mut self, listen: &str) -> Result<SocketAddr, dujiang_apiserver::Error> {
+        self.control.as_mut().unwrap().open_console(listen.parse().unwrap(), None).await
+    }
+
+    /// Opens the console with TLS on all addresses and returns its port.
+    pub(crate) async fn open_tls_console(&mut self, certificate: PathBuf) -> u16 {
+        let listen = "0.0.0.0:0".parse().unwrap();
+        self.control.as_mut().unwrap().open_console(listen, Some(certificate)).await.unwrap().port()
+    }
+
+    pub(crate) fn app(&self) -> &dujiang_apiserver::App {
+        self.control.as_ref().unwrap().app()
+    }
+
+    pub(crate) fn address(&self) -> SocketAddr {
+        self.control.as_ref().unwrap().address()
+    }
+
+    /// Opens a raw TLS connection as an operator.
+    pub(crate) async fn connect(&self) -> TlsStream<TcpStream> {
+        let identity = self.ca.identity("operator/tester");
+        let connector = Connector::new(&identity, AllowedPeers::roles(&[Role::Control])).unwrap();
+        let stream = TcpStream::connect(self.address()).await.unwrap();
+        connector.connect(self.address().ip(), stream).await.unwrap()
+    }
+
+    pub(crate) fn url(&self, path: &str) -> String {
+        format!("https://{}{path}", self.address())
+    }
+
+    /// A request with the identity that the route requires; by default an operator's.
+    pub(crate) fn request(&self, method: Method, path: &str) -> RequestBuilder {
+        let words: Vec<&str> = path.split('/').collect();
+        match words.as_slice() {
+            ["", "v1", "agents", dc, "report"] => self.request_as(&format!("dc/{dc}/agent"), method, path),
+            ["", "v1", "gateways", dc, "report"] => {
+                self.request_as(&format!("dc/{dc}/gateway"), method, path)
+            }
+            ["", "v1", "identities"] => self.request_as("dc/a/agent", method, path),
+            ["", "v1", "join"] => self.request_as("dc/a/joiner/t-1", method, path),
+            _ => self.client.request(method, self.url(path)),
+        }
+    }
+
+    /// A request with the given identity.
+    pub(crate) fn request_as(&self, caller: &str, method: Method, path: &str) -> RequestBuilder {
+        let mut clients = self.clients.lock().unwrap();
+        let client = clients.entry(caller.to_owned()).or_insert_with(|| client_as(&self.ca, caller));
+        client.request(method, self.url(path))
+    }
+
+    pub(crate) async fn get(&self, path: &str) -> Value {
+        let response = self.request(Method::GET, path).send().await.unwrap();
+        let status = response.status();
+        let body = response.text().await.unwrap();
+        assert_eq!(status, StatusCode::OK, "{path}: {body}");
+        serde_json::from_str(&body).unwrap()
+    }
+
+    pub(crate) async fn try_put(&self, path: &str, body: &Value) -> Response {
+        self.request(Method::PUT, path).json(body).send().await.unwrap()
+    }
+
+    /// Puts and returns the resource.
+    pub(crate) async fn put(&self, path: &str, body: &Value) -> Value {
+        let response = self.try_put(path, body).await;
+        let status = response.status();
+        let body: Value = response.json().await.unwrap();
+        assert!(status.is_success(), "{path}: {body}");
+        body
+    }
+}
+
+/// A client of the control plane with an identity.
+pub(crate) fn client_as(ca: &TestCa, caller: &str) -> reqwest::Client {
+    let client = http_client(&ca.identity(caller), AllowedPeers::roles(&[Role::Control])).unwrap();
+    client.timeout(DEADLINE).build().unwrap()
+}
+
+/// Parses a problem response and checks its media type and status.
+pub(crate) async fn problem(response: Response) -> Problem {
+    let status = response.status();
+    let kind = response.headers().get("content-type").map(|v| v.to_str().unwrap().to_owned());
+    let body = response.text().await.unwrap();
+    assert_eq!(kind.as_deref(), Some("application/problem+json"), "{status} {body}");
+    let problem: Problem = serde_json::from_str(&body).unwrap();
+    assert_eq!(problem.status, status.as_u16(), "{body}");
+    problem
+}
+
+pub(crate) fn data_center(number: u8) -> Value {
+    json!({"spec": {"region": "r", "network": format!("127.0.{number}.0/24"),
+        "gateway": {"port": 8080, "threads": 1}}})
+}
+
+pub(crate) fn application() -> Value {
+    json!({"spec": {"command": "shop", "data_centers": ["a", "b", "c"], "instances": 1, "port": 9000,
+        "routes": [{"prefix": "/v1/orders/", "key": {"in": "segment", "form": {"numeric": {"length": 18}}}}]}})
+}
+
+pub(crate) fn unit(slots: &str, port: u16, durability: &str) -> Value {
+    json!({"spec": {"application": "shop", "home": "a", "replicas": ["a", "b", "c"], "slots": [slots],
+        "durability": durability, "port": port}})
+}

@@ -1,0 +1,119 @@
+//! Stores signed reports as an append-only hash chain, and prunes the oldest.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dujiang_api::{Code, Revision};
+use dujiang_apiserver::error::{ApiError, ApiResult, chain};
+use dujiang_apiserver::state::App;
+use dujiang_evidence::{Envelope, Kind, Link, Outcome, Report, Signer};
+use dujiang_store::{Entry, Txn, TxnOutcome};
+use serde::de::DeserializeOwned;
+use serde_json::json;
+
+/// Reports are not resources, so the API cannot modify or delete them.
+pub(super) const PREFIX: &str = "evidence/";
+/// Holds the link to the newest report.
+const HEAD_KEY: &str = "evidence-head";
+/// Reports retained, at about 8 KiB each. `dujiang evidence export` preserves older ones.
+const RETAINED_MAX: usize = 1_000;
+const PRUNE_INTERVAL: Duration = Duration::from_secs(60);
+/// Attempts to append under contention.
+const ATTEMPTS: usize = 8;
+
+/// The identity under which reports are signed.
+#[derive(Debug)]
+pub struct Signing {
+    /// The platform's private key.
+    pub key: Signer,
+    /// The platform's name.
+    pub platform: String,
+}
+
+pub(super) fn signing(app: &App) -> &Signing {
+    app.extension::<Arc<Signing>>()
+}
+
+pub(super) fn internal(error: impl std::fmt::Display) -> ApiError {
+    ApiError::new(Code::Internal, format!("invalid evidence: {error}"))
+}
+
+/// Adds the platform's name and versions to a report, signs it and appends it to the chain.
+pub(super) async fn append(app: &App, mut report: Report) -> ApiResult<Envelope> {
+    let signing = signing(app);
+    report.platform.clone_from(&signing.platform);
+    report.versions.extend(app.observed().versions());
+    report.versions.insert("dujiang@control".to_owned(), env!("CARGO_PKG_VERSION").to_owned());
+    let key = format!("{PREFIX}{}", report.id);
+    for _ in 0..ATTEMPTS {
+        let head = app.store().get(HEAD_KEY).await?;
+        report.previous = head.as_ref().map(decode).transpose()?;
+        let envelope = Envelope::sign(&report, &signing.key).map_err(internal)?;
+        let link = Link {
+            id: report.id.clone(),
+            digest: envelope.digest(signing.key.algorithm()).map_err(internal)?,
+        };
+        let txn = Txn::new()
+            .check(&key, Revision(0))
+            .check(HEAD_KEY, head.map_or(Revision(0), |head| head.revision))
+            .put(&key, json!(envelope).to_string())
+            .put(HEAD_KEY, json!(link).to_string());
+        match app.store().transact(txn).await.map_err(|error| ApiError::of_write(&error))? {
+            TxnOutcome::Committed(_) => {
+                if (report.kind, report.outcome) == (Kind::Drill, Outcome::Failed) {
+                    app.metrics.drill_failed.set(report.created_at.as_second());
+                }
+                return Ok(envelope);
+            }
+            TxnOutcome::Conflict { key: conflict, .. } if conflict == key => {
+                return Err(ApiError::new(
+                    Code::AlreadyExists,
+                    format!("report {} already exists", report.id),
+                ));
+            }
+            TxnOutcome::Conflict { .. } => {}
+        }
+    }
+    Err(ApiError::new(Code::RevisionConflict, "too many concurrent reports; retry"))
+}
+
+/// All reports, by id.
+pub(super) async fn list(app: &App) -> ApiResult<BTreeMap<String, Envelope>> {
+    let entries = app.store().list(PREFIX).await?.entries;
+    entries.iter().map(|entry| Ok((entry.key[PREFIX.len()..].to_owned(), decode(entry)?))).collect()
+}
+
+pub(super) async fn get(app: &App, id: &str) -> ApiResult<Option<Envelope>> {
+    if dujiang_api::OperationId::new(id).is_err() {
+        return Ok(None);
+    }
+    app.store().get(&format!("{PREFIX}{id}")).await?.as_ref().map(decode).transpose()
+}
+
+fn decode<T: DeserializeOwned>(entry: &Entry) -> ApiResult<T> {
+    serde_json::from_slice(&entry.value).map_err(|error| internal(format!("{}: {error}", entry.key)))
+}
+
+/// Enforces the retention limit until the server stops.
+pub(crate) async fn prune_periodically(app: App) {
+    loop {
+        if app.leader.term().is_some()
+            && let Err(error) = prune(&app).await
+        {
+            tracing::warn!(error = chain(&error), "cannot delete old reports");
+        }
+        tokio::time::sleep(PRUNE_INTERVAL).await;
+    }
+}
+
+async fn prune(app: &App) -> dujiang_store::Result<()> {
+    let mut entries = app.store().list(PREFIX).await?.entries;
+    entries.sort_by_key(|entry| entry.created);
+    entries.truncate(entries.len().saturating_sub(RETAINED_MAX));
+    for entry in entries {
+        // Reports never change, so a conflict means that it is already deleted.
+        let _ = app.store().delete_if(&entry.key, entry.revision).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,404 @@
+//! Composes the report of a finished operation from its events and from replica and gateway observations.
+
+use std::collections::BTreeMap;
+
+use dujiang_api::operation::{
+    Failover, ForcePromote, Move, Operation, OperationEvent, OperationState, SuspendSync,
+};
+use dujiang_api::report::CutoverStats;
+use dujiang_api::{DcId, Epoch};
+use dujiang_apiserver::transitions::Transition;
+use dujiang_evidence::{FORMAT, Kind, Layer, Outcome, Report, Requests, TimelineEvent, UnitReport, Verdict};
+use dujiang_unit::safety::Rule;
+use jiff::{SignedDuration, Timestamp};
+
+/// What the server observed of the operation's unit.
+#[derive(Debug, Default)]
+pub(crate) struct Observations {
+    /// The old home's last report before the operation.
+    pub(crate) last_home_report: Option<Timestamp>,
+    pub(crate) transitions: Vec<Transition>,
+    /// Statistics of the final epoch, by gateway.
+    pub(crate) cutovers: BTreeMap<DcId, CutoverStats>,
+    pub(crate) from: Option<DcId>,
+    pub(crate) to: Option<DcId>,
+}
+
+/// Composes a report. The archive adds the platform, the versions and the chain link.
+pub(crate) fn report(operation: &Operation, observed: Observations, now: Timestamp) -> Report {
+    let events = &operation.status.events;
+    let first = events.first().map_or(now, |event| event.at);
+    let ended_at = events.last().map_or(now, |event| event.at);
+    let spec = &operation.spec;
+    let (kind, subject) = if let Some(Move { unit, to }) = spec.parse() {
+        (Kind::Move, format!("move of {unit} to {to}"))
+    } else if let Some(Failover { unit, from }) = spec.parse() {
+        (Kind::Failover, format!("failover of {unit} from {from}"))
+    } else if let Some(ForcePromote { unit, to }) = spec.parse() {
+        (Kind::Failover, format!("promotion of {unit} in {to} without proof"))
+    } else if let Some(SuspendSync { unit }) = spec.parse() {
+        (Kind::Failover, format!("suspension of synchronous replication for {unit}"))
+    } else {
+        (Kind::Operation, format!("{} of {}", spec.kind, spec.target.name))
+    };
+    // An outage starts at the home's last report, not at its detection.
+    let started_at = observed.last_home_report.map_or(first, |at| at.min(first));
+    let outcome = match operation.status.state {
+        OperationState::Succeeded => Outcome::Succeeded,
+        _ => Outcome::Failed,
+    };
+    let conclusion = events.last().map_or_else(String::new, |event| event.reason.clone());
+    let has_event = |name: &str| events.iter().any(|event| event.name == name);
+    let rules = rules(kind, events);
+    let mut remarks = remarks(kind, outcome, has_event("forced"), &rules, &observed);
+    if has_event("suspended") {
+        let remark = "Later commits had no second copy until a standby returned.";
+        remarks.push(remark.to_owned());
+    }
+    Report {
+        format: FORMAT.to_owned(),
+        id: operation.name().to_owned(),
+        platform: String::new(),
+        kind,
+        subject,
+        outcome,
+        conclusion,
+        started_at,
+        ended_at,
+        created_at: now,
+        requested_by: operation.spec.requested_by.clone(),
+        approved_by: operation.status.approval.iter().filter_map(|approval| approval.by.clone()).collect(),
+        units: unit_report(operation, kind, started_at, observed).into_iter().collect(),
+        rules,
+        measurements: Vec::new(),
+        load: None,
+        verification: None,
+        remarks,
+        operations: Vec::new(),
+        versions: BTreeMap::new(),
+        previous: None,
+    }
+}
+
+fn remarks(
+    kind: Kind,
+    outcome: Outcome,
+    forced: bool,
+    rules: &[Verdict],
+    observed: &Observations,
+) -> Vec<String> {
+    let mut remarks = Vec::new();
+    if forced {
+        remarks
+            .push("The promotion was forced without proof: acknowledged commits may be missing.".to_owned());
+    }
+    if let Some(rule) = rules.iter().find(|rule| rule.unknown) {
+        remarks.push(format!("It is unknown whether acknowledged commits were lost: {}.", rule.detail));
+    } else if outcome == Outcome::Succeeded && !forced && matches!(kind, Kind::Move | Kind::Failover) {
+        let remark = "Zero data loss follows from the safety rules above; only drills verify it against client journals.";
+        remarks.push(remark.to_owned());
+    }
+    if outcome == Outcome::Succeeded && kind != Kind::Operation && observed.cutovers.is_empty() {
+        remarks.push("No gateway reported cutover statistics.".to_owned());
+    }
+    if kind == Kind::Failover && observed.last_home_report.is_none() {
+        let remark =
+            "The home reported until the failover started, or the time of its last report is unknown.";
+        remarks.push(remark.to_owned());
+    }
+    remarks
+}
+
+/// The last recorded verdict of each applicable safety rule.
+fn rules(kind: Kind, events: &[OperationEvent]) -> Vec<Verdict> {
+    if events.iter().all(|event| event.rules.is_empty()) {
+        return Vec::new();
+    }
+    let before: &[Rule] = match kind {
+        Kind::Move => {
+            &[Rule::TargetReady, Rule::OneOperation, Rule::MovesAtOnce, Rule::ServingMinimum, Rule::Capacity]
+        }
+        Kind::Failover => &[Rule::Flapping, Rule::Capacity],
+        Kind::Drill | Kind::Operation => {
+            return events.iter().flat_map(|event| event.rules.clone()).collect();
+        }
+    };
+    let last_verdict = |rule: &Rule| {
+        let name = rule.to_string();
+        let last = events.iter().rev().flat_map(|event| &event.rules).find(|verdict| verdict.name == name);
+        last.cloned().unwrap_or_else(|| rule.not_evaluated("no decision required it"))
+    };
+    before.iter().chain(&[Rule::OneHome, Rule::NothingLost]).map(last_verdict).collect()
+}
+
+fn unit_report(
+    operation: &Operation,
+    kind: Kind,
+    started_at: Timestamp,
+    observed: Observations,
+) -> Option<UnitReport> {
+    let unit = operation.spec.unit()?;
+    let events = &operation.status.events;
+    let epoch = events.last().map(|event| event.epoch);
+    let mut timeline: Vec<TimelineEvent> = events.iter().map(|event| control_entry(event, kind)).collect();
+    if let Some(reported_at) = observed.last_home_report.filter(|_| kind == Kind::Failover) {
+        timeline.push(entry(reported_at, Layer::Control, "last report", "the home's last report".to_owned()));
+    }
+    timeline.extend(database_entries(events, &observed, epoch));
+    for (dc, stats) in &observed.cutovers {
+        let at = |at: Option<Timestamp>, layer, name: &str| {
+            at.map(|at| entry(at, layer, name, format!("gateway {dc}")))
+        };
+        timeline.extend(at(stats.routed_at, Layer::Access, "published"));
+        timeline.extend(at(stats.first_success_at, Layer::Application, "first success"));
+    }
+    timeline.sort_by_key(|entry| entry.at);
+    for entry in &mut timeline {
+        entry.after_ms = ms_between(started_at, entry.at);
+    }
+    let recovery_ms = recovery(kind, started_at, &timeline);
+    Some(UnitReport {
+        unit,
+        from: observed.from,
+        to: observed.to,
+        epoch,
+        recovery_ms,
+        requests: requests(&observed.cutovers),
+        timeline,
+    })
+}
+
+fn control_entry(event: &OperationEvent, kind: Kind) -> TimelineEvent {
+    let name = match event.name.as_str() {
+        "electing" if kind == Kind::Failover => "detected",
+        name if name.starts_with("promoting") => "decided",
+        name => name,
+    };
+    entry(event.at, Layer::Control, name, event.reason.clone())
+}
+
+/// The data layer's events. The old home is fenced when it first stops or, if it is unreachable, by the end of the election.
+fn database_entries(
+    events: &[OperationEvent],
+    observed: &Observations,
+    epoch: Option<Epoch>,
+) -> Vec<TimelineEvent> {
+    let Some((first, last)) = events.first().zip(events.last()) else { return Vec::new() };
+    let within =
+        |at: Timestamp| observed.last_home_report.unwrap_or(first.at).min(first.at) <= at && at <= last.at;
+    let mut timeline = Vec::new();
+    let mut fenced = false;
+    for Transition { at, dc, state, epoch: of } in
+        observed.transitions.iter().filter(|entry| within(entry.at))
+    {
+        let ends = matches!(state.as_str(), "sealed" | "stopped" | "detached");
+        let name = if ends && Some(dc) == observed.from.as_ref() && !fenced {
+            fenced = true;
+            "fenced"
+        } else if state == "primary" && *of == epoch {
+            "promoted"
+        } else {
+            state
+        };
+        let epoch = of.map(|epoch| format!(" under epoch {epoch}")).unwrap_or_default();
+        timeline.push(entry(*at, Layer::Data, name, format!("{dc}: {state}{epoch}")));
+    }
+    let decided = events.iter().find(|event| event.name.starts_with("promoting"));
+    if let Some(decided) = decided.filter(|_| !fenced) {
+        let detail = "the old home's lease had expired by then at the latest".to_owned();
+        timeline.push(entry(decided.at, Layer::Data, "fenced", detail));
+    }
+    timeline
+}
+
+/// Recovery time per layer. A move counts from the start of its hold.
+fn recovery(kind: Kind, started_at: Timestamp, timeline: &[TimelineEvent]) -> BTreeMap<Layer, f64> {
+    let since = match kind {
+        Kind::Move => timeline.iter().find(|m| m.name.starts_with("holding")).map(|m| m.at),
+        _ => Some(started_at),
+    };
+    let Some(since) = since else { return BTreeMap::new() };
+    let ends = [
+        (Layer::Control, "decided"),
+        (Layer::Data, "promoted"),
+        (Layer::Access, "published"),
+        (Layer::Application, "first success"),
+    ];
+    let first = |layer, name| timeline.iter().find(|m: &&TimelineEvent| m.layer == layer && m.name == name);
+    let ends = ends.into_iter().filter_map(|(layer, name)| Some((layer, first(layer, name)?.at)));
+    ends.map(|(layer, at)| (layer, ms_between(since, at))).collect()
+}
+
+fn requests(cutovers: &BTreeMap<DcId, CutoverStats>) -> Option<Requests> {
+    #[expect(clippy::cast_precision_loss, reason = "holds last seconds")]
+    let longest_hold_ms = cutovers.values().map(|stats| stats.longest_hold_us).max()? as f64 / 1000.0;
+    Some(Requests {
+        held: cutovers.values().map(|stats| stats.held).sum(),
+        longest_hold_ms,
+        failed: cutovers.values().map(|stats| stats.failed).sum(),
+        gateways: u32::try_from(cutovers.len()).unwrap_or(u32::MAX),
+    })
+}
+
+fn entry(at: Timestamp, layer: Layer, name: &str, detail: String) -> TimelineEvent {
+    TimelineEvent { at, after_ms: 0.0, layer, name: name.to_owned(), detail }
+}
+
+/// The interval in milliseconds, rounded to the microsecond.
+fn ms_between(from: Timestamp, to: Timestamp) -> f64 {
+    let between: SignedDuration = to.duration_since(from);
+    (between.as_secs_f64() * 1e6).round() / 1e3
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use Layer::{Access, Application, Control, Data};
+    use dujiang_api::UnitId;
+    use dujiang_api::operation::{OperationSpec, OperationStatus, Params};
+
+    fn dc(name: &str) -> DcId {
+        DcId::new(name).unwrap()
+    }
+
+    fn at(ms: i64) -> Timestamp {
+        Timestamp::from_millisecond(1_000_000 + ms).unwrap()
+    }
+
+    fn operation(params: &impl Params, events: &[(&str, i64, u64)]) -> Operation {
+        let event = |&(name, ms, epoch): &(&str, i64, u64)| OperationEvent {
+            name: name.to_owned(),
+            at: at(ms),
+            epoch: Epoch(epoch),
+            reason: format!("because of {name}"),
+            rules: Vec::new(),
+        };
+        let status = OperationStatus {
+            state: OperationState::Succeeded,
+            events: events.iter().map(event).collect(),
+            ..OperationStatus::default()
+        };
+        Operation::new("op-1", OperationSpec::new(params).by("zhang"), status)
+    }
+
+    fn observed(timeline: &[(i64, &str, &str, Option<u64>)], cutovers: &[(&str, i64, i64)]) -> Observations {
+        let observed = |&(ms, dc_, state, epoch): &(i64, &str, &str, Option<u64>)| Transition {
+            at: at(ms),
+            dc: dc(dc_),
+            state: state.to_owned(),
+            epoch: epoch.map(Epoch),
+        };
+        let stats = |&(dc_, routed, first): &(&str, i64, i64)| {
+            let stats = CutoverStats {
+                epoch: Epoch(2),
+                routed_at: Some(at(routed)),
+                first_success_at: Some(at(first)),
+                held: 3,
+                longest_hold_us: 250_000,
+                failed: 1,
+            };
+            (dc(dc_), stats)
+        };
+        Observations {
+            last_home_report: None,
+            transitions: timeline.iter().map(observed).collect(),
+            cutovers: cutovers.iter().map(stats).collect(),
+            from: Some(dc("a")),
+            to: Some(dc("b")),
+        }
+    }
+
+    fn sequence(report: &Report) -> Vec<(f64, Layer, &str)> {
+        report.units[0].timeline.iter().map(|m| (m.after_ms, m.layer, m.name.as_str())).collect()
+    }
+
+    #[test]
+    fn failover_counts_from_last_report() {
+        let params = Failover { unit: UnitId::new("unit-1").unwrap(), from: dc("a") };
+        let events = [("electing", 2_600, 2), ("promoting (from a)", 2_700, 2), ("serving", 2_900, 2)];
+        let mut observed = observed(
+            &[
+                (-900, "b", "following", Some(1)),
+                (2_650, "b", "detached", Some(2)),
+                (2_850, "b", "primary", Some(2)),
+            ],
+            &[("b", 2_910, 2_950), ("c", 2_920, 2_930)],
+        );
+        observed.last_home_report = Some(at(0));
+        let report = report(&operation(&params, &events), observed, at(9_000));
+        assert_eq!((report.started_at, report.ended_at), (at(0), at(2_900)));
+        let expected = [
+            (0.0, Control, "last report"),
+            (2_600.0, Control, "detected"),
+            (2_650.0, Data, "detached"),
+            (2_700.0, Control, "decided"),
+            (2_700.0, Data, "fenced"),
+            (2_850.0, Data, "promoted"),
+            (2_900.0, Control, "serving"),
+            (2_910.0, Access, "published"),
+            (2_920.0, Access, "published"),
+            (2_930.0, Application, "first success"),
+            (2_950.0, Application, "first success"),
+        ];
+        assert_eq!(sequence(&report), expected);
+        let unit_report = &report.units[0];
+        let recovery: Vec<_> = unit_report.recovery_ms.iter().map(|(layer, ms)| (*layer, *ms)).collect();
+        assert_eq!(
+            recovery,
+            [(Control, 2_700.0), (Data, 2_850.0), (Access, 2_910.0), (Application, 2_930.0)]
+        );
+        let requests = unit_report.requests.unwrap();
+        assert_eq!((requests.held, requests.failed, requests.gateways), (6, 2, 2));
+        assert!((requests.longest_hold_ms - 250.0).abs() < 1e-9);
+        assert_eq!(report.remarks.len(), 1, "{:?}", report.remarks);
+    }
+
+    #[test]
+    fn move_counts_from_hold() {
+        let params = Move { unit: UnitId::new("unit-1").unwrap(), to: dc("b") };
+        let events = [
+            ("requested", 0, 1),
+            ("holding for b", 50, 1),
+            ("sealing for b", 80, 1),
+            ("promoting (from a)", 200, 2),
+            ("serving", 300, 2),
+        ];
+        let observed =
+            observed(&[(150, "a", "sealed", None), (290, "b", "primary", Some(2))], &[("b", 310, 312)]);
+        let report = report(&operation(&params, &events), observed, at(5_000));
+        assert!(sequence(&report).contains(&(150.0, Layer::Data, "fenced")));
+        assert!((report.units[0].recovery_ms[&Layer::Application] - 262.0).abs() < 1e-9);
+        assert_eq!((report.kind, report.outcome), (Kind::Move, Outcome::Succeeded));
+    }
+
+    #[test]
+    fn reports_last_verdict_per_rule() {
+        let params = ForcePromote { unit: UnitId::new("unit-1").unwrap(), to: dc("b") };
+        let events = [("requested", 0, 1), ("forced", 10, 1), ("promoting (from a)", 20, 2)];
+        let mut operation = operation(&params, &events);
+        let verdicts = |operation: &Operation| report(operation, Observations::default(), at(9_000)).rules;
+        assert!(verdicts(&operation).is_empty(), "no verdicts were recorded");
+        let events = &mut operation.status.events;
+        events[0].rules = vec![Rule::NothingLost.rejects("3 bytes may be missing")];
+        events[1].rules = vec![Rule::NothingLost.rejects("5 bytes may be missing")];
+        events[2].rules =
+            vec![Rule::OneHome.allows("its lease has run out"), Rule::Capacity.not_evaluated("ordered")];
+        let expected = [
+            Rule::Flapping.not_evaluated("no decision required it"),
+            Rule::Capacity.not_evaluated("ordered"),
+            Rule::OneHome.allows("its lease has run out"),
+            Rule::NothingLost.rejects("5 bytes may be missing"),
+        ];
+        assert_eq!(verdicts(&operation), expected);
+    }
+
+    #[test]
+    fn remarks_on_missing_observations() {
+        let params = Failover { unit: UnitId::new("unit-1").unwrap(), from: dc("a") };
+        let events =
+            [("electing", 0, 2), ("forced", 10, 2), ("promoting (from a)", 20, 2), ("serving", 30, 2)];
+        let report = report(&operation(&params, &events), Observations::default(), at(9_000));
+        assert_eq!(report.remarks.len(), 3, "{:?}", report.remarks);
+        assert_eq!(report.units[0].requests, None);
+    }
+}

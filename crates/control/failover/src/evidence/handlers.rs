@@ -1,0 +1,81 @@
+//! HTTP handlers that list and read evidence, and accept the reports of drills.
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use dujiang_access::Action;
+use dujiang_api::operation::OperationSpec;
+use dujiang_api::{Code, OperationId};
+use dujiang_apiserver::body;
+use dujiang_apiserver::caller::{Operator, OperatorCertificate};
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::router::Routes;
+use dujiang_apiserver::state::App;
+use dujiang_evidence::{Envelope, EvidenceList, EvidenceSummary, FORMAT, Kind, Report, Verdict};
+use jiff::Timestamp;
+use utoipa_axum::routes;
+
+use super::archive::{self, internal};
+
+pub(crate) fn routes(routes: &mut Routes) {
+    routes.add(Action::EvidenceRead, routes!(list_evidence));
+    routes.add(Action::EvidenceRead, routes!(get_evidence));
+    routes.add(Action::EvidenceCreate, routes!(create_evidence));
+}
+
+/// Lists reports. Clients should verify signatures with an independently obtained key.
+#[utoipa::path(get, path = "/v1/evidence", tag = "evidence", responses((status = 200, body = EvidenceList)))]
+async fn list_evidence(State(app): State<App>) -> ApiResult<Json<EvidenceList>> {
+    let key = archive::signing(&app).key.public();
+    let mut items = Vec::new();
+    for (id, envelope) in archive::list(&app).await? {
+        let digest = envelope.digest(key.algorithm()).map_err(internal)?;
+        let Report { kind, subject, outcome, started_at, requested_by, .. } =
+            envelope.read_unverified().map_err(internal)?;
+        items.push(EvidenceSummary { id, kind, subject, outcome, started_at, requested_by, digest });
+    }
+    items.sort_by_key(|item| std::cmp::Reverse(item.started_at));
+    Ok(Json(EvidenceList { items, key: key.to_pem().map_err(internal)?, fingerprint: key.fingerprint() }))
+}
+
+/// Returns a report in its signed envelope.
+#[utoipa::path(get, path = "/v1/evidence/{id}", tag = "evidence", params(("id" = String, Path,)),
+    responses((status = 200, body = Envelope)))]
+async fn get_evidence(State(app): State<App>, Path(id): Path<String>) -> ApiResult<Json<Envelope>> {
+    let envelope = archive::get(&app, &id).await?;
+    envelope.map(Json).ok_or_else(|| ApiError::new(Code::NotFound, format!("report {id:?} was not found")))
+}
+
+/// Submits a drill's report for signing. Requires an operator certificate. The server sets the requester and approvers, and
+/// adds the verdicts of the drill's operations; the signature attests only that the rest was submitted as is.
+#[utoipa::path(post, path = "/v1/evidence", tag = "evidence", request_body = Report, responses((status = 201, body = Envelope)))]
+async fn create_evidence(
+    State(app): State<App>,
+    _: OperatorCertificate,
+    Operator(requested_by): Operator,
+    body::Json(report): body::Json<Report>,
+) -> ApiResult<(StatusCode, Json<Envelope>)> {
+    if report.kind != Kind::Drill || !report.id.starts_with("drill-") {
+        return Err(ApiError::invalid("only drill reports can be submitted; the server writes all others"));
+    }
+    OperationId::new(&report.id).map_err(|error| ApiError::invalid(format!("id: {error}")))?;
+    if report.format != FORMAT {
+        return Err(ApiError::invalid(format!("format: must be {FORMAT}")));
+    }
+    let mut report = Report { requested_by, approved_by: Vec::new(), created_at: Timestamp::now(), ..report };
+    let mut archived = archive::list(&app).await?;
+    for operation in &report.operations {
+        let Some(envelope) = archived.remove(operation) else { continue };
+        let Report { rules, mut approved_by, .. } = envelope.read_unverified().map_err(internal)?;
+        report.rules.extend(
+            rules.into_iter().map(|rule| Verdict { name: format!("{operation}: {}", rule.name), ..rule }),
+        );
+        approved_by.retain(|name| !report.approved_by.contains(name));
+        report.approved_by.extend(approved_by);
+    }
+    if let Some(drill) = app.resources.get::<OperationSpec>(&report.id).await? {
+        report.requested_by = drill.spec.requested_by;
+        report.approved_by.extend(drill.status.approval.and_then(|approval| approval.by));
+    }
+    Ok((StatusCode::CREATED, Json(archive::append(&app, report).await?)))
+}

@@ -1,0 +1,6 @@
+//! Composes, signs, stores and serves the evidence reports of finished operations.
+
+pub(crate) mod archive;
+mod compose;
+pub(crate) mod handlers;
+pub(crate) mod recorder;

@@ -1,0 +1,27 @@
+//! The failover service of the control plane: the unit controller, its workflows, readiness checks and signed evidence.
+//!
+//! Decisions come from the pure state machine in `dujiang-unit`; this crate connects it to the API server.
+
+mod controller;
+mod evidence;
+mod readiness;
+pub mod restore;
+mod workflows;
+
+use std::sync::Arc;
+
+use dujiang_apiserver::Extensions;
+pub use evidence::archive::Signing;
+
+/// The API server's built-in extensions plus this service.
+pub fn extensions(signing: Signing) -> Extensions {
+    let mut extensions = Extensions::default();
+    workflows::register(&mut extensions.workflows);
+    readiness::routes(&mut extensions.routes);
+    evidence::handlers::routes(&mut extensions.routes);
+    extensions.state(Arc::new(signing));
+    extensions.task("unit controller", controller::run);
+    extensions.task("evidence recorder", evidence::recorder::run);
+    extensions.task("evidence retention", evidence::archive::prune_periodically);
+    extensions
+}

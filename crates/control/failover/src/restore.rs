@@ -1,0 +1,176 @@
+//! Converts a backup into the contents of a restored control store.
+//!
+//! Units keep their spec, but their epoch and home are relearned from the agents. Unfinished operations fail, and sessions
+//! and join tokens are dropped. A marker makes the server look for existing data before it initializes a re-created unit.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use bytes::Bytes;
+use dujiang_api::operation::{Operation, OperationSpec, OperationState};
+use dujiang_api::status::Restored;
+use dujiang_api::unit::{Unit, UnitSpec};
+use dujiang_api::{Kind as _, Revision, UnitId};
+use dujiang_apiserver::CREDENTIAL_PREFIXES;
+use dujiang_apiserver::cache::RESTORE_KEY;
+use dujiang_store::backup::BackupEntry;
+use dujiang_store::{Entry, resources};
+use dujiang_unit::controller::mark_stale;
+use jiff::Timestamp;
+
+/// No store commits 2^20 revisions per second, so a revision derived from the clock exceeds all earlier ones.
+const REVISIONS_PER_SECOND_BITS: u32 = 20;
+/// Minimum increase over the backup's revision in case the clock is wrong: years of heartbeats.
+const REVISION_GAP_MIN: u64 = 1 << 32;
+
+/// The parameters of a restore.
+#[derive(Debug, Clone)]
+pub struct RestorePlan {
+    /// The marker to store.
+    pub restored: Restored,
+    /// The restore's own operation, which the new store records as succeeded.
+    pub operation: Operation,
+    /// Units that were deleted after the backup.
+    pub excluded_units: BTreeSet<UnitId>,
+}
+
+/// A failure to convert a backup.
+#[derive(Debug, thiserror::Error)]
+pub enum RestoreError {
+    /// A resource cannot be decoded or encoded.
+    #[error("the backup contains an invalid resource")]
+    Resource(#[from] dujiang_store::Error),
+    /// An excluded unit does not exist.
+    #[error("cannot exclude {0}: the backup has no unit {0}")]
+    NoUnit(UnitId),
+    /// The marker cannot be encoded.
+    #[error("cannot encode the restore marker")]
+    Marker(#[from] serde_json::Error),
+}
+
+/// The first revision of a store restored at `now`. It exceeds every revision of the replaced store, so clients do not
+/// mistake new data for old.
+pub fn first_revision(backup: Revision, now: Timestamp) -> Revision {
+    let seconds = u64::try_from(now.as_second()).unwrap_or_default();
+    Revision((seconds << REVISIONS_PER_SECOND_BITS).max(backup.0 + REVISION_GAP_MIN))
+}
+
+/// The keys and values of the restored store, sorted by key.
+pub fn entries(backup: &[BackupEntry], plan: &RestorePlan) -> Result<Vec<(String, Bytes)>, RestoreError> {
+    let mut retained: BTreeMap<&str, &BackupEntry> =
+        backup.iter().map(|entry| (entry.key.as_str(), entry)).collect();
+    retained.retain(|key, _| !CREDENTIAL_PREFIXES.iter().any(|prefix| key.starts_with(prefix)));
+    let (mut operation, now) = (plan.operation.clone(), plan.restored.at);
+    (operation.metadata.uid, operation.metadata.created_at) = (uuid::Uuid::new_v4().to_string(), Some(now));
+    for unit in &plan.excluded_units {
+        retained.remove(&*UnitSpec::key(unit.as_str())).ok_or_else(|| RestoreError::NoUnit(unit.clone()))?;
+        operation.status.log(
+            "excluded",
+            format!("{unit} was excluded by {}", plan.restored.requested_by),
+            now,
+        );
+    }
+    operation.status.log("done", "the units' homes and epochs are relearned from the agents", now);
+    operation.status.set_state(OperationState::Succeeded);
+    let mut entries = BTreeMap::new();
+    for entry in retained.into_values() {
+        entries.insert(entry.key.clone(), convert(entry, &plan.restored)?);
+    }
+    entries.insert(operation.key(), resources::encode(&operation)?);
+    entries.insert(RESTORE_KEY.to_owned(), serde_json::to_vec(&plan.restored)?.into());
+    Ok(entries.into_iter().collect())
+}
+
+fn convert(entry: &BackupEntry, restored: &Restored) -> dujiang_store::Result<Bytes> {
+    let BackupEntry { key, revision, value } = entry.clone();
+    let entry = Entry { key, value: value.into(), revision, created: revision, lease: None };
+    let cause = format!("the store was restored to revision {}", restored.revision);
+    match entry.key.split_once('/') {
+        Some((UnitSpec::PLURAL, _)) => {
+            let mut unit: Unit = resources::decode(&entry)?;
+            let reason = format!(
+                "{cause}, when the unit was in {} under epoch {}",
+                unit.status.home, unit.status.epoch
+            );
+            unit.status = mark_stale(&unit.spec, &unit.status, reason, restored.at);
+            resources::encode(&unit)
+        }
+        Some((OperationSpec::PLURAL, _)) => {
+            let mut operation: Operation = resources::decode(&entry)?;
+            if !operation.status.state.is_finished() {
+                operation.status.fail("failed", format!("{cause}; the outcome is unknown"), restored.at);
+            }
+            resources::encode(&operation)
+        }
+        _ => Ok(entry.value),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_api::Epoch;
+    use dujiang_api::operation::RestoreStore;
+    use dujiang_api::unit::Phase;
+    use dujiang_unit::controller::UNKNOWN_EPOCH;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    const NOW: Timestamp = Timestamp::constant(1_800_000_000, 0);
+
+    fn restore(excluded: &[&str]) -> Result<BTreeMap<String, Bytes>, RestoreError> {
+        let (taken_at, revision) = (Timestamp::UNIX_EPOCH, Revision(9));
+        let spec = OperationSpec::new(&RestoreStore { taken_at, revision }).by("ann");
+        let operation = |name| dujiang_workflow::request(name, spec.clone(), "test", None, NOW);
+        let mut running = operation("move-1");
+        running.status.state = OperationState::Running;
+        let spec = json!({"application": "app", "home": "a", "replicas": ["a", "b"], "slots": ["0-9"], "port": 5401});
+        let spec: UnitSpec = serde_json::from_value(spec).unwrap();
+        let mut unit = Unit::new("unit-1", spec.clone(), spec.initial_status(NOW));
+        (unit.status.phase, unit.status.epoch) = (Phase::Serving, Epoch(7));
+        let entry = |key, value: Value| BackupEntry { key, revision, value: value.to_string() };
+        let mut backup = vec![entry(unit.key(), json!(unit)), entry(running.key(), json!(running))];
+        backup.extend(CREDENTIAL_PREFIXES.iter().map(|prefix| entry(format!("{prefix}x"), json!({}))));
+        let requested_by = "ann".to_owned();
+        let plan = RestorePlan {
+            restored: Restored {
+                at: NOW,
+                taken_at,
+                revision,
+                requested_by,
+                approved_by: None,
+                lag: BTreeMap::new(),
+            },
+            operation: operation("restore-1"),
+            excluded_units: excluded.iter().map(|unit| UnitId::new(*unit).unwrap()).collect(),
+        };
+        entries(&backup, &plan).map(BTreeMap::from_iter)
+    }
+
+    #[test]
+    fn resets_stale_state_and_drops_credentials() {
+        let store = restore(&[]).unwrap();
+        assert!(store.keys().eq(["operations/move-1", "operations/restore-1", RESTORE_KEY, "units/unit-1"]));
+        let unit: Unit = serde_json::from_slice(&store["units/unit-1"]).unwrap();
+        assert_eq!((unit.status.epoch, unit.status.phase), (UNKNOWN_EPOCH, Phase::Electing));
+        let state = |key: &str| serde_json::from_slice::<Operation>(&store[key]).unwrap().status.state;
+        assert_eq!(state("operations/move-1"), OperationState::Failed);
+        assert_eq!(state("operations/restore-1"), OperationState::Succeeded);
+        assert_eq!(serde_json::from_slice::<Restored>(&store[RESTORE_KEY]).unwrap().requested_by, "ann");
+    }
+
+    #[test]
+    fn excludes_only_existing_units() {
+        assert!(!restore(&["unit-1"]).unwrap().contains_key("units/unit-1"));
+        assert!(matches!(restore(&["unit-9"]), Err(RestoreError::NoUnit(_))));
+    }
+
+    #[test]
+    fn revisions_never_decrease() {
+        let later = Timestamp::constant(1_800_000_001, 0);
+        let first = first_revision(Revision(1_000), NOW);
+        assert!(first_revision(Revision(1_000), later) > first, "the same backup again");
+        assert!(first_revision(first, NOW).0 >= first.0 + REVISION_GAP_MIN, "the clock is stopped");
+        assert!(first_revision(Revision(1_000), Timestamp::UNIX_EPOCH).0 > 1_000, "the clock is wrong");
+        assert!(first.0 < 1 << 53, "JSON numbers must fit a double");
+    }
+}

@@ -1,0 +1,41 @@
+//! The `allow-failover` workflow: resets a unit's flap counter, which re-enables automatic failover.
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::operation::{AllowFailover, Operation};
+use dujiang_api::unit::UnitSpec;
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_workflow::{Progress, Step};
+
+pub(super) struct AllowFailoverWorkflow;
+
+#[async_trait]
+impl Workflow for AllowFailoverWorkflow {
+    type Params = AllowFailover;
+    type Step = ();
+
+    const STEPS: &'static [Step<()>] = &[Step::new((), "reset")];
+    const EXECUTION: Execution = Execution::Inline;
+    const ACTION: Option<Action> = Some(Action::UnitsAllowFailover);
+    const EVIDENCE: bool = false;
+
+    async fn admit(ctx: &mut Context, _: &Caller, params: &AllowFailover) -> ApiResult<Admission> {
+        ctx.app.require::<UnitSpec>(params.unit.as_str()).await?;
+        Ok(Admission::new(format!("reset the flap counter of {}", params.unit)))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &AllowFailover,
+        (): (),
+        _: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let mut unit = ctx.lock_unit(&params.unit).await?;
+        if unit.status.last_failover.take().is_some() {
+            ctx.txn.save(&unit)?;
+        }
+        Ok(Progress::Done)
+    }
+}

@@ -1,0 +1,69 @@
+//! Steps and checks shared by the workflows that hand a unit to the failover state machine.
+
+use std::time::Duration;
+
+use dujiang_api::operation::{
+    ForcePromote, Operation, OperationEvent, OperationState, Params as _, SuspendSync,
+};
+use dujiang_api::rpo::PotentialDataLoss;
+use dujiang_api::unit::Unit;
+use dujiang_api::{Code, UnitId};
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::operations::{Admission, Context};
+use dujiang_unit::safety::Rule;
+use dujiang_workflow::Step;
+use jiff::Timestamp;
+
+use crate::controller::CUTOVER_STEP;
+
+/// Long enough to find an approver, short enough that the request still describes the situation.
+pub(super) const APPROVAL_TTL: Duration = Duration::from_secs(15 * 60);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum CutoverStep {
+    /// Makes the operation the unit's active one.
+    Start,
+    /// Waits while the state machine, which has its own timeouts, runs the cutover and finishes the operation.
+    Cutover,
+}
+
+pub(super) const START: Step<CutoverStep> = Step::new(CutoverStep::Start, "start").timeout_s(60);
+pub(super) const CUTOVER: Step<CutoverStep> =
+    Step::new(CutoverStep::Cutover, CUTOVER_STEP).point_of_no_return();
+
+pub(super) fn rejected(reason: impl std::fmt::Display) -> ApiError {
+    ApiError::new(Code::Rejected, format!("{reason}"))
+}
+
+/// Enforces one operation per unit for a request of type `kind`, which may coexist with the running types that it `unblocks`.
+/// An unapproved planned operation never blocks an emergency one, or vice versa.
+pub(super) fn check_exclusive(ctx: &Context, unit: &UnitId, kind: &str, unblocks: &[&str]) -> ApiResult<()> {
+    let is_emergency = |kind: &str| [ForcePromote::TYPE, SuspendSync::TYPE].contains(&kind);
+    let conflicts = |other: &&Operation| match other.status.state {
+        OperationState::Awaiting => is_emergency(kind) == is_emergency(&other.spec.kind),
+        _ => !unblocks.contains(&other.spec.kind.as_str()),
+    };
+    match ctx.active.iter().filter(|other| other.spec.unit().as_ref() == Some(unit)).find(conflicts) {
+        Some(other) => {
+            Err(rejected(format!("{}: {} is in progress on {unit}", Rule::OneOperation, other.name())))
+        }
+        None => Ok(()),
+    }
+}
+
+/// The admission of an operation that overrides the `nothing-lost` rule and therefore always needs approval.
+pub(super) fn waiver(summary: String, data_loss: PotentialDataLoss) -> Admission {
+    let rules = vec![Rule::NothingLost.rejects(&summary)];
+    Admission { summary, approval_ttl: Some(APPROVAL_TTL), data_loss: Some(data_loss), rules }
+}
+
+/// The event that records a waiver taking effect.
+pub(super) fn waiver_event(name: &str, reason: String, unit: &Unit, waiver: &Admission) -> OperationEvent {
+    OperationEvent {
+        name: name.to_owned(),
+        at: Timestamp::now(),
+        epoch: unit.status.epoch,
+        reason,
+        rules: waiver.rules.clone(),
+    }
+}

@@ -1,0 +1,101 @@
+//! The `drain` and `undrain` workflows: stop and resume directing new clients to a data center.
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::DcId;
+use dujiang_api::operation::{Drain, DrainResult, Operation, Undrain};
+use dujiang_api::platform::{ApplicationSpec, DataCenterSpec, Drained};
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_workflow::{Progress, Step};
+use jiff::Timestamp;
+use serde_json::json;
+
+use super::cutover::rejected;
+
+pub(super) struct DrainWorkflow;
+
+#[async_trait]
+impl Workflow for DrainWorkflow {
+    type Params = Drain;
+    type Step = ();
+
+    const STEPS: &'static [Step<()>] = &[Step::new((), "drain")];
+    const EXECUTION: Execution = Execution::Inline;
+    const ACTION: Option<Action> = Some(Action::DataCentersDrain);
+    const EVIDENCE: bool = false;
+
+    async fn admit(ctx: &mut Context, _: &Caller, params: &Drain) -> ApiResult<Admission> {
+        let dc = params.dc.as_str();
+        ctx.app.require::<DataCenterSpec>(dc).await?;
+        let all = ctx.app.resources.list::<DataCenterSpec>().await?;
+        if all.iter().all(|other| other.name() == dc || other.status.drained.is_some()) {
+            return Err(rejected(format!(
+                "{dc} is the last data center that accepts clients; undrain another first"
+            )));
+        }
+        Ok(Admission::new(format!("drain {dc}")))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &Drain,
+        (): (),
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        set_drained(ctx, &params.dc, true, operation).await
+    }
+}
+
+pub(super) struct UndrainWorkflow;
+
+#[async_trait]
+impl Workflow for UndrainWorkflow {
+    type Params = Undrain;
+    type Step = ();
+
+    const STEPS: &'static [Step<()>] = &[Step::new((), "undrain")];
+    const EXECUTION: Execution = Execution::Inline;
+    const ACTION: Option<Action> = Some(Action::DataCentersDrain);
+    const EVIDENCE: bool = false;
+
+    async fn admit(ctx: &mut Context, _: &Caller, params: &Undrain) -> ApiResult<Admission> {
+        ctx.app.require::<DataCenterSpec>(params.dc.as_str()).await?;
+        Ok(Admission::new(format!("undrain {}", params.dc)))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &Undrain,
+        (): (),
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        set_drained(ctx, &params.dc, false, operation).await
+    }
+}
+
+async fn set_drained(
+    ctx: &mut Context,
+    dc: &DcId,
+    drain: bool,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let applications = ctx.app.resources.list::<ApplicationSpec>().await?;
+    let ttl_s = applications.iter().find_map(|app| app.spec.dns.as_ref()).map_or(0, |dns| dns.ttl_s);
+    let mut result = DrainResult { ttl_s, drained: Vec::new(), changed: false };
+    for mut data_center in ctx.app.resources.list::<DataCenterSpec>().await? {
+        // A repeated drain keeps the original requester.
+        if data_center.name() == dc.as_str() && data_center.status.drained.is_some() != drain {
+            let (requested_by, at) = (operation.spec.requested_by.clone(), Timestamp::now());
+            data_center.status.drained = drain.then_some(Drained { requested_by, at });
+            ctx.txn.save(&data_center)?;
+            result.changed = true;
+        }
+        if data_center.status.drained.is_some() {
+            result.drained.extend(DcId::new(data_center.name()));
+        }
+    }
+    operation.status.result = Some(json!(result));
+    Ok(Progress::Done)
+}

@@ -1,0 +1,68 @@
+//! Admission and approval policy of the `drill` workflow. `dujiang-drill` runs its steps and submits its evidence.
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::drill::{Drill, DrillTarget};
+use dujiang_api::operation::{Operation, OperationState};
+use dujiang_api::platform::DataCenterSpec;
+use dujiang_api::unit::UnitSpec;
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, require_person};
+use dujiang_workflow::{Progress, Step};
+
+use super::cutover::{APPROVAL_TTL, rejected};
+
+/// Longest unattended outage.
+const SECONDS_MAX: u32 = 3_600;
+/// More than a drill's workload can send.
+const RATE_MAX: u32 = 5_000;
+const MOVES_MAX: u32 = 100;
+
+pub(super) struct DrillWorkflow;
+
+#[async_trait]
+impl Workflow for DrillWorkflow {
+    type Params = Drill;
+    type Step = ();
+
+    const STEPS: &'static [Step<()>] = &[];
+    const EXECUTION: Execution = Execution::Remote;
+    const ACTION: Option<Action> = Some(Action::OperationsCreate);
+    const EVIDENCE: bool = false;
+
+    async fn admit(ctx: &mut Context, caller: &Caller, params: &Drill) -> ApiResult<Admission> {
+        require_person(caller)?;
+        let limits = [
+            ("moves", params.moves.unwrap_or(1), 1, MOVES_MAX),
+            ("seconds", params.seconds, 0, SECONDS_MAX),
+            ("rate", params.rate, 1, RATE_MAX),
+        ];
+        for (field, value, min, max) in limits {
+            if !(min..=max).contains(&value) {
+                return Err(ApiError::invalid(format!(
+                    "params.{field}: {value} is not between {min} and {max}"
+                )));
+            }
+        }
+        match (params.kind, params.moves) {
+            (DrillTarget::Unit, _) => drop(ctx.app.require::<UnitSpec>(&params.object).await?),
+            (DrillTarget::DataCenter, None) => drop(ctx.app.require::<DataCenterSpec>(&params.object).await?),
+            (DrillTarget::DataCenter, Some(_)) => {
+                return Err(ApiError::invalid("params.moves: only units can be moved"));
+            }
+        }
+        // Concurrent drills would measure each other's faults.
+        let mut drills = ctx.active.iter().filter(|other| other.spec.is::<Drill>());
+        if let Some(other) = drills.find(|other| other.status.state != OperationState::Awaiting) {
+            return Err(rejected(format!("another drill is in progress: {}", other.name())));
+        }
+        let access = ctx.app.policies.spec();
+        let needs_approval = if params.moves.is_some() { access.approve_moves } else { access.production };
+        Ok(Admission::new(params.to_string()).approval(needs_approval.then_some(APPROVAL_TTL)))
+    }
+
+    async fn run(_: &mut Context, _: &Drill, (): (), _: &mut Operation) -> ApiResult<Progress> {
+        Err(rejected("drills run outside the server"))
+    }
+}

@@ -1,0 +1,23 @@
+//! The workflows of the failover service, one per module.
+
+mod allow_failover;
+mod cutover;
+mod drain;
+mod drill;
+mod failover;
+mod force_promote;
+mod move_unit;
+mod rebuild;
+mod suspend_sync;
+
+pub(crate) fn register(workflows: &mut dujiang_apiserver::operations::Workflows) {
+    workflows.register::<allow_failover::AllowFailoverWorkflow>();
+    workflows.register::<drain::DrainWorkflow>();
+    workflows.register::<drain::UndrainWorkflow>();
+    workflows.register::<drill::DrillWorkflow>();
+    workflows.register::<failover::FailoverWorkflow>();
+    workflows.register::<force_promote::ForcePromoteWorkflow>();
+    workflows.register::<move_unit::MoveWorkflow>();
+    workflows.register::<rebuild::RebuildWorkflow>();
+    workflows.register::<suspend_sync::SuspendSyncWorkflow>();
+}

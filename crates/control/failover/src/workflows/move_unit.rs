@@ -1,0 +1,81 @@
+//! The `move` workflow: a planned switchover of a unit's primary to another data center.
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::UnitId;
+use dujiang_api::drill::Drill;
+use dujiang_api::operation::{Move, Operation, OperationState, Params as _};
+use dujiang_api::unit::{Phase, UnitSpec};
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_apiserver::unit_state::ObservedState;
+use dujiang_unit::controller::{Decision, decide, move_rejection};
+use dujiang_workflow::{Progress, Step};
+
+use super::cutover::{APPROVAL_TTL, CUTOVER, CutoverStep, START, check_exclusive, rejected};
+
+pub(super) struct MoveWorkflow;
+
+#[async_trait]
+impl Workflow for MoveWorkflow {
+    type Params = Move;
+    type Step = CutoverStep;
+
+    const STEPS: &'static [Step<CutoverStep>] = &[START, CUTOVER];
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::OperationsCreate);
+
+    async fn admit(ctx: &mut Context, caller: &Caller, params: &Move) -> ApiResult<Admission> {
+        let Move { unit: id, to } = params;
+        let unit = ctx.app.require::<UnitSpec>(id.as_str()).await?;
+        check_exclusive(ctx, id, Move::TYPE, &[])?;
+        if let Some(rejection) = move_rejection(&ObservedState::of(&ctx.app, id).view(&unit, None), to) {
+            return Err(rejected(rejection));
+        }
+        let preapproved = caller.has_certificate() && ctx.active.iter().any(|other| is_move_drill(other, id));
+        let needs_approval = ctx.app.policies.spec().approve_moves && !preapproved;
+        let summary = format!("move {id} from {} to {to}", unit.status.home);
+        Ok(Admission::new(summary).approval(needs_approval.then_some(APPROVAL_TTL)))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &Move,
+        step: CutoverStep,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        if step == CutoverStep::Cutover {
+            return Ok(Progress::Waiting);
+        }
+        // Decide on a copy of the controller's state and commit by revision check, so that a failover never waits for this.
+        let mut unit = ctx.app.require::<UnitSpec>(params.unit.as_str()).await?;
+        if unit.status.phase != Phase::Serving {
+            return Ok(Progress::Waiting);
+        }
+        let mut state = ctx.app.unit(&params.unit).controller_state();
+        let decision =
+            decide(&ObservedState::of(&ctx.app, &params.unit).view(&unit, Some(operation)), &mut state);
+        // Any other transition takes precedence and is left to the controller.
+        let Decision::Change(change) = decision else { return Ok(Progress::Waiting) };
+        let Some(effect) = change.operations.iter().find(|effect| effect.id.as_str() == operation.name())
+        else {
+            return Ok(Progress::Waiting);
+        };
+        effect.apply(&mut operation.status);
+        if unit.status != change.status {
+            unit.status = change.status;
+            ctx.txn.save(&unit)?;
+        }
+        Ok(Progress::Done)
+    }
+}
+
+/// True for a running drill that moves `unit`. Its approval covers all its moves.
+fn is_move_drill(operation: &Operation, unit: &UnitId) -> bool {
+    operation.status.state == OperationState::Running
+        && operation
+            .spec
+            .parse()
+            .is_some_and(|drill: Drill| drill.moves.is_some() && drill.object == unit.as_str())
+}

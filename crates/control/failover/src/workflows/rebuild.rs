@@ -1,0 +1,62 @@
+//! The `request-rebuild` workflow: stores a rebuild request in the unit's status, where the standby's agent finds it.
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::Code;
+use dujiang_api::health::RebuildRequest;
+use dujiang_api::operation::{Operation, RequestRebuild};
+use dujiang_api::unit::{Unit, UnitSpec};
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_apiserver::state::App;
+use dujiang_apiserver::unit_state::ObservedState;
+use dujiang_unit::controller::request_rebuild;
+use dujiang_workflow::{Progress, Step};
+use serde_json::json;
+
+use super::cutover::rejected;
+
+pub(super) struct RebuildWorkflow;
+
+#[async_trait]
+impl Workflow for RebuildWorkflow {
+    type Params = RequestRebuild;
+    type Step = ();
+
+    const STEPS: &'static [Step<()>] = &[Step::new((), "request")];
+    const EXECUTION: Execution = Execution::Inline;
+    const ACTION: Option<Action> = Some(Action::UnitsRebuild);
+    const EVIDENCE: bool = false;
+
+    async fn admit(ctx: &mut Context, _: &Caller, params: &RequestRebuild) -> ApiResult<Admission> {
+        let unit = ctx.app.require::<UnitSpec>(params.unit.as_str()).await?;
+        check(&ctx.app, &unit, params)?;
+        Ok(Admission::new(format!("rebuild the standby of {} in {}", params.unit, params.dc)))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &RequestRebuild,
+        (): (),
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let mut unit = ctx.lock_unit(&params.unit).await?;
+        unit.status.rebuild = Some(check(&ctx.app, &unit, params)?);
+        operation.status.result = Some(json!(unit.status.rebuild));
+        ctx.txn.save(&unit)?;
+        Ok(Progress::Done)
+    }
+}
+
+fn check(
+    app: &App,
+    unit: &Unit,
+    RequestRebuild { unit: id, dc }: &RequestRebuild,
+) -> ApiResult<RebuildRequest> {
+    if !unit.spec.replicas.contains(dc) {
+        let detail = format!("{id} has no replica in {dc}; `dujiang status` lists its replicas");
+        return Err(ApiError::new(Code::NotFound, detail));
+    }
+    request_rebuild(&ObservedState::of(app, id).view(unit, None), dc).map_err(rejected)
+}

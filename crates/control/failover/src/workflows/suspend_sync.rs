@@ -1,0 +1,61 @@
+//! The `suspend-sync` workflow: lets a primary without standbys acknowledge commits, after four-eyes approval.
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::UnitId;
+use dujiang_api::operation::{Failover, ForcePromote, Operation, Params as _, SuspendSync};
+use dujiang_api::rpo::{PotentialDataLoss, ReplicationLag};
+use dujiang_api::unit::{Unit, UnitSpec};
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, require_person};
+use dujiang_apiserver::state::App;
+use dujiang_apiserver::unit_state::ObservedState;
+use dujiang_unit::controller::{check_suspend_sync, suspend_sync};
+use dujiang_workflow::{Progress, Step};
+
+use super::cutover::{check_exclusive, rejected, waiver, waiver_event};
+
+pub(super) struct SuspendSyncWorkflow;
+
+#[async_trait]
+impl Workflow for SuspendSyncWorkflow {
+    type Params = SuspendSync;
+    type Step = ();
+
+    const STEPS: &'static [Step<()>] = &[Step::new((), "suspend")];
+    const EXECUTION: Execution = Execution::Inline;
+    const ACTION: Option<Action> = Some(Action::OperationsCreate);
+
+    async fn admit(ctx: &mut Context, caller: &Caller, params: &SuspendSync) -> ApiResult<Admission> {
+        require_person(caller)?;
+        let unit = ctx.app.require::<UnitSpec>(params.unit.as_str()).await?;
+        check_exclusive(ctx, &params.unit, SuspendSync::TYPE, &[Failover::TYPE, ForcePromote::TYPE])?;
+        assess(&ctx.app, &params.unit, &unit)
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &SuspendSync,
+        (): (),
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let mut unit = ctx.lock_unit(&params.unit).await?;
+        let risk = assess(&ctx.app, &params.unit, &unit)?;
+        unit.status = suspend_sync(&unit);
+        operation.status.events.push(waiver_event("suspended", unit.status.reason.clone(), &unit, &risk));
+        ctx.txn.save(&unit)?;
+        Ok(Progress::Done)
+    }
+}
+
+/// Checks that commits are blocked. No data is missing yet; the risk applies to future commits.
+fn assess(app: &App, id: &UnitId, unit: &Unit) -> ApiResult<Admission> {
+    let reason = check_suspend_sync(&ObservedState::of(app, id).view(unit, None)).map_err(rejected)?;
+    let to = unit.status.home.clone();
+    let summary = format!("{reason}; until a standby streams again, losing {to} loses acknowledged commits");
+    Ok(waiver(
+        summary,
+        PotentialDataLoss { to, lag: Some(ReplicationLag::default()), unreported_ms: 0, reason },
+    ))
+}

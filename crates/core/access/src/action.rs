@@ -1,0 +1,130 @@
+//! Authorization actions. Every control API request maps to exactly one action.
+
+use std::fmt;
+
+/// Which requests of an action are recorded in the audit log.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum AuditLevel {
+    /// Not audited: high-frequency machine traffic and requests without a target.
+    None,
+    /// Only denials. The action is read-only, or its handler writes its own entries.
+    Denied,
+    /// The change is recorded in the transaction that commits it.
+    Change,
+    /// Recorded before execution: the action has effects outside the store, or exports all of it.
+    Start,
+}
+
+macro_rules! actions {
+    ($($(#[$doc:meta])* $name:ident = $text:literal, $level:ident;)*) => {
+        /// The permission that a request requires.
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
+        pub enum Action {
+            $($(#[$doc])* $name,)*
+        }
+
+        impl Action {
+            /// Every action.
+            pub const ALL: &'static [Self] = &[$(Self::$name,)*];
+
+            /// The name used in policies, API documents and the audit log.
+            pub fn as_str(self) -> &'static str {
+                match self { $(Self::$name => $text,)* }
+            }
+
+            /// Which requests are audited.
+            pub fn audit_level(self) -> AuditLevel {
+                match self { $(Self::$name => AuditLevel::$level,)* }
+            }
+        }
+    };
+}
+
+actions! {
+    /// Read liveness and readiness.
+    HealthRead = "health.read", None;
+    /// Read API discovery and the OpenAPI document.
+    DiscoveryRead = "discovery.read", None;
+    /// Query metrics and alerts.
+    MetricsRead = "metrics.read", Denied;
+    /// Search logs, which contain customer requests.
+    LogsRead = "logs.read", Denied;
+    /// Create or expire an alert silence.
+    AlertsSilence = "alerts.silence", Start;
+    /// Read the platform's status summary.
+    StatusRead = "status.read", Denied;
+    /// Read the routing table.
+    RoutingRead = "routing.read", Denied;
+    /// Get, list or watch resources of any kind; policies decide by the kind's access class.
+    ResourcesRead = "resources.read", Denied;
+    /// Create a resource or change its spec.
+    ResourcesWrite = "resources.write", Change;
+    /// Delete a resource.
+    ResourcesDelete = "resources.delete", Change;
+    /// Request an operation.
+    OperationsCreate = "operations.create", Change;
+    /// Approve another user's operation.
+    OperationsApprove = "operations.approve", Change;
+    /// Reject another user's operation. Requesters can always withdraw their own.
+    OperationsReject = "operations.reject", Change;
+    /// Reset a unit's flap counter.
+    UnitsAllowFailover = "units.allow-failover", Change;
+    /// Replace a standby by a copy of the primary.
+    UnitsRebuild = "units.rebuild", Change;
+    /// Read the reports that an application declares.
+    ReportsRead = "reports.read", Denied;
+    /// Drain traffic from a data center, or restore it.
+    DataCentersDrain = "datacenters.drain", Change;
+    /// Read failover readiness.
+    ReadinessRead = "readiness.read", Denied;
+    /// Run a preflight check, including a test promotion.
+    PreflightChecksCreate = "preflight-checks.create", Start;
+    /// Read signed evidence.
+    EvidenceRead = "evidence.read", Denied;
+    /// Submit a drill's evidence.
+    EvidenceCreate = "evidence.create", Change;
+    /// Download a backup of the control store.
+    StoreBackup = "store.backup", Start;
+    /// Compact the control store.
+    StoreCompact = "store.compact", Start;
+    /// List join tokens.
+    TokensRead = "tokens.read", Denied;
+    /// Create or revoke a join token.
+    TokensWrite = "tokens.write", Change;
+    /// Exchange a join token for an agent certificate.
+    HostsJoin = "hosts.join", Change;
+    /// Obtain certificates for a data center's processes.
+    CertificatesIssue = "certificates.issue", None;
+    /// Submit an agent report and renew leases.
+    AgentsReport = "agents.report", None;
+    /// Report as a gateway.
+    GatewaysReport = "gateways.report", None;
+    /// Sign in.
+    SessionsCreate = "sessions.create", Denied;
+    /// Read the current session and its permissions.
+    SessionsRead = "sessions.read", None;
+    /// Sign out.
+    SessionsDelete = "sessions.delete", Denied;
+    /// Change one's own password.
+    PasswordsChange = "passwords.change", Denied;
+    /// Enroll one's own second factor.
+    SecondFactorsChange = "second-factors.change", Denied;
+    /// List API access tokens.
+    AccessTokensRead = "access-tokens.read", Denied;
+    /// Create or revoke an API access token.
+    AccessTokensWrite = "access-tokens.write", Change;
+    /// Issue an access token for any client of an application.
+    AppTokensIssue = "app-tokens.issue", Start;
+    /// List users and their roles.
+    UsersRead = "users.read", Denied;
+    /// Create, update, disable, reset or delete users.
+    UsersWrite = "users.write", Change;
+    /// Read the audit log.
+    AuditRead = "audit.read", Denied;
+}
+
+impl fmt::Display for Action {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}

@@ -1,0 +1,402 @@
+//! Hash-chained audit log entries, and redaction of secrets in them.
+//!
+//! Each entry contains its predecessor's digest, so modified, inserted and deleted entries are detectable.
+//! The digest is SHA-256 over the entry without `digest`, in canonical JSON (RFC 8785). All numbers are
+//! integers.
+
+use std::fmt::Write as _;
+
+use data_encoding::HEXLOWER;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::{Map, Value, json};
+use sha2::{Digest as _, Sha256};
+use utoipa::ToSchema;
+
+/// `result` of a completed request.
+pub const DONE: &str = "done";
+/// `result` of a request that awaits approval.
+pub const AWAITING: &str = "awaiting";
+/// `result` of a request recorded before its execution; see [`crate::AuditLevel::Start`].
+pub const STARTED: &str = "started";
+
+/// Replacement for a redacted value.
+const MASK: &str = "***";
+/// Fields whose name contains one of these are secrets.
+const SECRETS: [&str; 3] = ["password", "secret", "token"];
+/// Larger documents are replaced by their size and digest.
+const DOCUMENT_BYTES_MAX: usize = 16 * 1024;
+
+/// How the user authenticated.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum AuthMethod {
+    /// Client certificate.
+    Certificate,
+    /// Console session.
+    Session,
+    /// User name and password, whether or not they were valid.
+    Password,
+    /// OIDC provider.
+    Oidc,
+    /// API access token.
+    Token,
+}
+
+/// An event that has not been appended to the chain yet.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct AuditEvent {
+    /// Wall-clock time.
+    pub at: Timestamp,
+    /// Login name or certificate subject.
+    pub user: String,
+    /// Authentication method.
+    pub via: AuthMethod,
+    /// Client IP address.
+    pub from: String,
+    /// Name of the action.
+    pub action: String,
+    /// Request path below `/v1/`.
+    pub object: String,
+    /// Previous values of the changed fields, by store key.
+    pub before: Value,
+    /// New values of the changed fields, by store key.
+    pub after: Value,
+    /// For an approval, the user who requested the operation.
+    pub approval: Option<String>,
+    /// `done`, `awaiting`, `started`, or the error code.
+    pub result: String,
+}
+
+/// An audit log entry.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Entry {
+    /// Sequence number, consecutive from 1.
+    pub seq: u64,
+    /// Wall-clock time.
+    #[schema(value_type = String, format = DateTime)]
+    pub at: Timestamp,
+    /// Login name or certificate subject.
+    pub user: String,
+    /// Authentication method.
+    pub via: AuthMethod,
+    /// Client IP address.
+    pub from: String,
+    /// Name of the action.
+    pub action: String,
+    /// Request path below `/v1/`.
+    pub object: String,
+    /// Previous values of the changed fields, by store key; null if there are none.
+    pub before: Value,
+    /// New values of the changed fields, by store key.
+    pub after: Value,
+    /// For an approval, the user who requested the operation.
+    pub approval: Option<String>,
+    /// `done`, `awaiting`, `started`, or the error code.
+    pub result: String,
+    /// Digest of the previous entry; empty for the first.
+    pub previous: String,
+    /// Digest of this entry.
+    pub digest: String,
+}
+
+/// The end of the chain.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Head {
+    /// Number of the newest entry; 0 if there is none.
+    pub seq: u64,
+    /// Digest of the newest entry.
+    pub digest: String,
+}
+
+/// The first inconsistency in a chain.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum ChainError {
+    /// The entry does not match its digest.
+    #[error("entry {0} was changed: its content does not match its digest")]
+    Changed(u64),
+    /// Sequence numbers are not consecutive.
+    #[error("entry {found} follows entry {after}: entries are missing or out of order")]
+    Gap {
+        /// Last valid sequence number.
+        after: u64,
+        /// Unexpected sequence number.
+        found: u64,
+    },
+    /// The entry's `previous` is not its predecessor's digest.
+    #[error("entry {0} does not link to the preceding entry: one of the two was replaced")]
+    Replaced(u64),
+}
+
+impl Head {
+    /// Builds the entry that follows this head.
+    pub fn next(&self, event: AuditEvent) -> Entry {
+        let AuditEvent { at, user, via, from, action, object, before, after, approval, result } = event;
+        let mut entry = Entry {
+            seq: self.seq + 1,
+            at,
+            user,
+            via,
+            from,
+            action,
+            object,
+            before: stringify_floats(before),
+            after: stringify_floats(after),
+            approval,
+            result,
+            previous: self.digest.clone(),
+            digest: String::new(),
+        };
+        entry.digest = entry.compute_digest();
+        entry
+    }
+
+    /// Verifies `entry` and advances the head. The first entry may follow entries that retention has deleted.
+    pub fn verify_next(&mut self, entry: &Entry) -> Result<(), ChainError> {
+        if entry.digest != entry.compute_digest() {
+            return Err(ChainError::Changed(entry.seq));
+        }
+        let first = self.seq == 0;
+        if !first && entry.seq != self.seq + 1 {
+            return Err(ChainError::Gap { after: self.seq, found: entry.seq });
+        }
+        if (!first || entry.seq == 1) && entry.previous != self.digest {
+            return Err(ChainError::Replaced(entry.seq));
+        }
+        *self = entry.head();
+        Ok(())
+    }
+}
+
+impl Entry {
+    /// The head of a chain that ends with this entry.
+    pub fn head(&self) -> Head {
+        Head { seq: self.seq, digest: self.digest.clone() }
+    }
+
+    fn compute_digest(&self) -> String {
+        // Serialization cannot fail: all keys are strings.
+        let mut value = serde_json::to_value(self).unwrap_or_default();
+        if let Some(fields) = value.as_object_mut() {
+            fields.remove("digest");
+        }
+        digest(&value)
+    }
+}
+
+/// Reduces two versions of a document to their differing top-level fields, redacted.
+pub fn difference(before: Option<Value>, after: Option<Value>) -> (Option<Value>, Option<Value>) {
+    let (Some(Value::Object(mut old)), Some(Value::Object(mut new))) = (before.clone(), after.clone()) else {
+        return (before.map(redact), after.map(redact));
+    };
+    let same: Vec<String> = old
+        .iter()
+        .filter(|(name, value)| new.get(*name) == Some(value))
+        .map(|(name, _)| name.clone())
+        .collect();
+    for name in same {
+        old.remove(&name);
+        new.remove(&name);
+    }
+    (Some(redact(Value::Object(old))), Some(redact(Value::Object(new))))
+}
+
+/// Masks secrets, and replaces an oversized document by its size and digest.
+pub fn redact(value: Value) -> Value {
+    let value = mask_secrets(value);
+    let bytes = value.to_string().len();
+    if bytes <= DOCUMENT_BYTES_MAX { value } else { json!({"bytes": bytes, "digest": digest(&value)}) }
+}
+
+fn mask_secrets(value: Value) -> Value {
+    let is_secret = |name: &str| SECRETS.iter().any(|secret| name.to_lowercase().contains(secret));
+    match value {
+        Value::Object(fields) => {
+            let fields = fields.into_iter().map(|(name, value)| {
+                let value = if is_secret(&name) { Value::from(MASK) } else { mask_secrets(value) };
+                (name, value)
+            });
+            Value::Object(fields.collect())
+        }
+        Value::Array(items) => items.into_iter().map(mask_secrets).collect(),
+        Value::String(text) => Value::String(mask_urls(&text)),
+        other => other,
+    }
+}
+
+/// Reduces URLs to scheme, host and port. User info, paths and queries may contain credentials.
+fn mask_urls(text: &str) -> String {
+    let mut parts = text.split("://");
+    let mut out = parts.next().unwrap_or_default().to_owned();
+    for part in parts {
+        let end = part.find(|c: char| c.is_whitespace() || "\"'<>".contains(c)).unwrap_or(part.len());
+        let (url, rest) = part.split_at(end);
+        let (authority, path) = url.split_at(url.find(['/', '?', '#']).unwrap_or(url.len()));
+        let (user, host) = authority.rsplit_once('@').map_or(("", authority), |(_, host)| ("***@", host));
+        // A non-numeric port is the start of a password that contains a slash.
+        let is_port = |port: &str| port.ends_with(']') || port.bytes().all(|byte| byte.is_ascii_digit());
+        let host = if host.rsplit_once(':').is_none_or(|(_, port)| is_port(port)) { host } else { MASK };
+        let path = if path.len() > 1 { format!("{}{MASK}", &path[..1]) } else { path.to_owned() };
+        // Writing to a string cannot fail.
+        let _ = write!(out, "://{user}{host}{path}{rest}");
+    }
+    out
+}
+
+/// Converts floats to strings, because JSON libraries format them differently.
+fn stringify_floats(value: Value) -> Value {
+    match value {
+        Value::Number(number) if number.is_f64() => Value::from(number.to_string()),
+        Value::Array(items) => items.into_iter().map(stringify_floats).collect(),
+        Value::Object(fields) => Value::Object(
+            fields.into_iter().map(|(name, value)| (name, stringify_floats(value))).collect::<Map<_, _>>(),
+        ),
+        other => other,
+    }
+}
+
+fn digest(value: &Value) -> String {
+    let mut text = String::new();
+    canonical(value, &mut text);
+    format!("sha256:{}", HEXLOWER.encode(&Sha256::digest(text)))
+}
+
+/// Writes JSON with sorted keys and without whitespace.
+fn canonical(value: &Value, out: &mut String) {
+    match value {
+        Value::Object(fields) => {
+            let mut fields: Vec<_> = fields.iter().collect();
+            fields.sort_unstable_by_key(|(name, _)| *name);
+            out.push('{');
+            for (n, (name, value)) in fields.into_iter().enumerate() {
+                let comma = if n == 0 { "" } else { "," };
+                let _ = write!(out, "{comma}{}:", Value::from(name.as_str()));
+                canonical(value, out);
+            }
+            out.push('}');
+        }
+        Value::Array(items) => {
+            out.push('[');
+            for (n, item) in items.iter().enumerate() {
+                out.push_str(if n == 0 { "" } else { "," });
+                canonical(item, out);
+            }
+            out.push(']');
+        }
+        plain => {
+            let _ = write!(out, "{plain}");
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn event(user: &str) -> AuditEvent {
+        AuditEvent {
+            at: Timestamp::UNIX_EPOCH,
+            user: user.to_owned(),
+            via: AuthMethod::Session,
+            from: "127.0.0.1".to_owned(),
+            action: "resources.write".to_owned(),
+            object: "units/unit-1".to_owned(),
+            before: Value::Null,
+            after: json!({"units/unit-1": {"spec": {"port": 5401, "b": [1, "\u{5f20}\n"], "a": 0.1}}}),
+            approval: None,
+            result: DONE.to_owned(),
+        }
+    }
+
+    fn chain(length: usize) -> Vec<Entry> {
+        let mut head = Head::default();
+        let mut entries = Vec::new();
+        for n in 0..length {
+            let entry = head.next(event(&format!("user-{n}")));
+            head = entry.head();
+            entries.push(entry);
+        }
+        entries
+    }
+
+    /// Verifies entries after a JSON round trip, as `dujiang audit verify` does.
+    fn check(entries: &[Entry]) -> Result<Head, ChainError> {
+        let mut head = Head::default();
+        for entry in entries {
+            let line = serde_json::to_string(entry).unwrap();
+            head.verify_next(&serde_json::from_str(&line).unwrap())?;
+        }
+        Ok(head)
+    }
+
+    /// Reference value from Python: `hashlib.sha256(json.dumps(entry, sort_keys=True, separators=(",", ":"),
+    /// ensure_ascii=False).encode())`.
+    #[test]
+    fn digest_matches_reference() {
+        assert_eq!(
+            chain(1)[0].digest,
+            "sha256:4deaee9f322576d80518ff4a57258c81b7dc0aa55a43232f2a13842d386d3680"
+        );
+    }
+
+    #[test]
+    fn verifies_from_any_entry() {
+        let entries = chain(5);
+        assert_eq!(check(&entries), Ok(entries[4].head()));
+        assert_eq!(check(&entries[2..]), Ok(entries[4].head()));
+        assert_eq!(check(&[]), Ok(Head::default()));
+    }
+
+    #[test]
+    fn reports_first_invalid_entry() {
+        let valid = chain(5);
+        let mut entries = valid.clone();
+        entries[2].user = "somebody else".to_owned();
+        assert_eq!(check(&entries), Err(ChainError::Changed(3)));
+        // An attacker can recompute the digest.
+        entries[2].digest = entries[2].compute_digest();
+        assert_eq!(check(&entries), Err(ChainError::Replaced(4)));
+        let mut entries = valid.clone();
+        entries.remove(2);
+        assert_eq!(check(&entries), Err(ChainError::Gap { after: 2, found: 4 }));
+        let mut entries = valid.clone();
+        entries.swap(1, 2);
+        assert_eq!(check(&entries), Err(ChainError::Gap { after: 1, found: 3 }));
+        let mut first = valid[0].clone();
+        first.previous = "sha256:00".to_owned();
+        first.digest = first.compute_digest();
+        assert_eq!(check(&[first]), Err(ChainError::Replaced(1)), "entry 1 has no predecessor");
+    }
+
+    #[test]
+    fn difference_is_redacted() {
+        let record =
+            |port: u16, password: &str| json!({"name": "x", "spec": {"port": port}, "password": password});
+        let (before, after) = difference(Some(record(1, "old")), Some(record(2, "new")));
+        assert_eq!(before, Some(json!({"spec": {"port": 1}, "password": MASK})));
+        assert_eq!(after, Some(json!({"spec": {"port": 2}, "password": MASK})));
+        let (before, after) = difference(None, Some(json!({"env": [{"API_TOKEN": "x", "LANG": "C"}]})));
+        assert_eq!((before, after), (None, Some(json!({"env": [{"API_TOKEN": MASK, "LANG": "C"}]}))));
+        let (_, long) = difference(None, Some(Value::from("x".repeat(DOCUMENT_BYTES_MAX))));
+        assert_eq!(long.unwrap()["bytes"], DOCUMENT_BYTES_MAX + 2);
+    }
+
+    #[test]
+    fn masks_url_credentials() {
+        for (url, expected) in [
+            ("https://hooks.corp.example/services/T0/B0/Xyz", "https://hooks.corp.example/***"),
+            ("https://hooks.corp.example?key=Xyz", "https://hooks.corp.example?***"),
+            ("smtp://li:p@ss@mail.corp.example:587", "smtp://***@mail.corp.example:587"),
+            (
+                "postgres://li:Xyz@10.0.0.1/app and http://a/b c",
+                "postgres://***@10.0.0.1/*** and http://a/*** c",
+            ),
+            ("--url=\"http://[::1]:80/\"", "--url=\"http://[::1]:80/\""),
+            ("http://li:p/ss@mail.corp.example", "http://***/***"),
+            ("/v1/accounts/", "/v1/accounts/"),
+        ] {
+            assert_eq!(redact(json!({"alerts": [url]})), json!({"alerts": [expected]}));
+        }
+    }
+}

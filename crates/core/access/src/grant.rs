@@ -1,0 +1,111 @@
+//! Role grants, either global or scoped to one data center.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::str::FromStr;
+
+use dujiang_api::DcId;
+use serde::{Deserialize, Serialize};
+use utoipa::openapi::{RefOr, Schema};
+use utoipa::{PartialSchema, ToSchema};
+
+use crate::Role;
+
+/// Roles that can be scoped to a data center.
+const SCOPED_ROLES: [Role; 2] = [Role::Operator, Role::Approver];
+
+/// A role with its scope, written `operator` or `operator@chengdu-1`.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
+#[serde(try_from = "String", into = "String")]
+pub struct Grant {
+    /// The granted role.
+    pub role: Role,
+    /// The data center; `None` for a global grant.
+    pub scope: Option<DcId>,
+}
+
+impl Grant {
+    /// True if `grants` contains this grant or the same role globally.
+    pub fn is_implied_by(&self, grants: &BTreeSet<Self>) -> bool {
+        grants.contains(self) || grants.contains(&Self::from(self.role))
+    }
+}
+
+impl From<Role> for Grant {
+    fn from(role: Role) -> Self {
+        Self { role, scope: None }
+    }
+}
+
+impl fmt::Display for Grant {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match &self.scope {
+            Some(dc) => write!(f, "{}@{dc}", self.role),
+            None => write!(f, "{}", self.role),
+        }
+    }
+}
+
+impl FromStr for Grant {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let Some((role, dc)) = text.split_once('@') else { return text.parse().map(Role::into) };
+        let role: Role = role.parse()?;
+        if !SCOPED_ROLES.contains(&role) {
+            let which = SCOPED_ROLES.map(Role::as_str).join(" and ");
+            return Err(format!("{role} is a global role; only {which} can be scoped to a data center"));
+        }
+        let dc = DcId::new(dc).map_err(|error| error.to_string())?;
+        Ok(Self { role, scope: Some(dc) })
+    }
+}
+
+impl TryFrom<String> for Grant {
+    type Error = String;
+
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse()
+    }
+}
+
+impl From<Grant> for String {
+    fn from(grant: Grant) -> Self {
+        grant.to_string()
+    }
+}
+
+impl PartialSchema for Grant {
+    fn schema() -> RefOr<Schema> {
+        String::schema()
+    }
+}
+
+impl ToSchema for Grant {}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn round_trips() {
+        let at = Grant { role: Role::Operator, scope: Some(DcId::new("chengdu-1").unwrap()) };
+        for (text, grant) in [("auditor", Role::Auditor.into()), ("operator@chengdu-1", at)] {
+            assert_eq!(text.parse(), Ok(grant.clone()));
+            assert_eq!(grant.to_string(), text);
+            assert_eq!(serde_json::to_value(&grant).unwrap(), text);
+            assert_eq!(serde_json::from_value::<Grant>(text.into()).unwrap(), grant);
+        }
+    }
+
+    #[test]
+    fn rejects_invalid_grants() {
+        let reason = |text: &str| text.parse::<Grant>().unwrap_err();
+        for role in Role::ALL.into_iter().filter(|role| !SCOPED_ROLES.contains(role)) {
+            assert!(reason(&format!("{role}@chengdu-1")).contains("only operator and approver"), "{role}");
+        }
+        assert!(reason("root@chengdu-1").contains("is not a role"));
+        assert!(reason("operator@").contains("is not a name"));
+        assert!(reason("operator@chengdu-1@guiyang-1").contains("is not a name"));
+    }
+}

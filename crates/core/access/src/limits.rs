@@ -1,0 +1,12 @@
+//! Rate limits for users of the control API.
+
+use std::time::Duration;
+
+use dujiang_api::rate_limit::Rate;
+
+/// Requests per user: several console page loads at once, then 20 per second.
+pub const REQUESTS: Rate = Rate::new(200, Duration::from_millis(50));
+/// Failed logins per client address. Recovers within seconds, because many users can share an address.
+pub const LOGIN_FAILURES: Rate = Rate::new(20, Duration::from_secs(10));
+/// Audit entries per user. At this rate, one user needs a week to fill the retained log.
+pub const AUDIT_ENTRIES: Rate = Rate::new(500, Duration::from_secs(60));

@@ -1,0 +1,70 @@
+//! Account lockout with exponential backoff after failed logins.
+
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+
+/// First lockout duration; doubles with each further failure.
+const LOCKOUT_MIN: SignedDuration = SignedDuration::from_secs(15);
+/// Allows about 100 guesses per day, and keeps an attacker from locking an account permanently.
+const LOCKOUT_MAX: SignedDuration = SignedDuration::from_mins(15);
+/// The count resets after this long without a failure.
+const RESET_AFTER: SignedDuration = SignedDuration::from_hours(24);
+
+/// Failures before the first lockout.
+const FREE_ATTEMPTS: u32 = 4;
+
+/// Consecutive failed logins for one user name.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LoginFailures {
+    /// Number of failures.
+    pub count: u32,
+    /// Time of the last failure.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last: Option<Timestamp>,
+}
+
+impl LoginFailures {
+    /// Adds a failure at `now`.
+    #[must_use]
+    pub fn with_failure(self, now: Timestamp) -> Self {
+        let count = if self.is_expired(now) { 0 } else { self.count };
+        Self { count: count.saturating_add(1), last: Some(now) }
+    }
+
+    /// End of the lockout; `None` if a login may be attempted.
+    pub fn locked_until(self, now: Timestamp) -> Option<Timestamp> {
+        let beyond = self.count.checked_sub(FREE_ATTEMPTS)?.checked_sub(1)?;
+        let doubled = 2_i32.checked_pow(beyond).and_then(|times| LOCKOUT_MIN.checked_mul(times));
+        let until = self.last? + doubled.unwrap_or(LOCKOUT_MAX).min(LOCKOUT_MAX);
+        (now < until).then_some(until)
+    }
+
+    /// True if the failures no longer count.
+    pub fn is_expired(self, now: Timestamp) -> bool {
+        self.last.is_none_or(|last| last + RESET_AFTER <= now)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn lockout_grows_and_expires() {
+        let mut now = Timestamp::UNIX_EPOCH;
+        let mut failures = LoginFailures::default();
+        let mut waits = Vec::new();
+        for _ in 0..FREE_ATTEMPTS + 9 {
+            assert_eq!(failures.locked_until(now), None);
+            failures = failures.with_failure(now);
+            let until = failures.locked_until(now).unwrap_or(now);
+            waits.push(until.duration_since(now).as_secs());
+            now = until;
+        }
+        assert_eq!(waits, [0, 0, 0, 0, 15, 30, 60, 120, 240, 480, 900, 900, 900]);
+        let tomorrow = now + RESET_AFTER;
+        assert!(failures.is_expired(tomorrow));
+        assert_eq!(failures.with_failure(tomorrow).count, 1);
+        assert_eq!(LoginFailures { count: u32::MAX, last: Some(now) }.with_failure(now).count, u32::MAX);
+    }
+}

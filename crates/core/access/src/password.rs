@@ -1,0 +1,93 @@
+//! Password policy: a minimum length and a blocklist, without composition rules (NIST SP 800-63B, 5.1.1.2).
+
+/// Shortest password, in characters.
+pub const CHARACTERS_MIN: usize = 12;
+/// Longest password, in bytes. Bounds the cost of hashing.
+pub const BYTES_MAX: usize = 256;
+/// Minimum number of distinct characters.
+const DISTINCT_MIN: usize = 5;
+/// Common passwords, in lower case.
+const BLOCKLIST: &str = include_str!("common-passwords.txt");
+
+/// Why a password is rejected.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub enum PasswordError {
+    /// Too short.
+    #[error("the password must have at least {CHARACTERS_MIN} characters; use a passphrase of several words")]
+    Short,
+    /// Too long.
+    #[error("the password must have at most {BYTES_MAX} bytes")]
+    Long,
+    /// Too few distinct characters.
+    #[error("the password has too few distinct characters")]
+    Repetitive,
+    /// On the blocklist.
+    #[error("the password is too common")]
+    Common,
+    /// It contains the user's name.
+    #[error("the password contains the user's name")]
+    Name,
+    /// Unchanged.
+    #[error("the new password must differ from the current one")]
+    Same,
+}
+
+/// Validates a new password for `user`.
+pub fn validate(user: &str, password: &str) -> Result<(), PasswordError> {
+    if password.chars().count() < CHARACTERS_MIN {
+        return Err(PasswordError::Short);
+    }
+    if password.len() > BYTES_MAX {
+        return Err(PasswordError::Long);
+    }
+    let lowercase = password.to_lowercase();
+    let mut distinct: Vec<char> = lowercase.chars().collect();
+    distinct.sort_unstable();
+    distinct.dedup();
+    if distinct.len() < DISTINCT_MIN {
+        return Err(PasswordError::Repetitive);
+    }
+    if BLOCKLIST.lines().any(|blocked| {
+        lowercase.trim_end_matches(|c: char| c.is_ascii_digit() || c == '!') == blocked
+            || lowercase == blocked
+    }) {
+        return Err(PasswordError::Common);
+    }
+    // A short name is part of many words.
+    if user.len() >= DISTINCT_MIN && lowercase.contains(user) {
+        return Err(PasswordError::Name);
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejects_weak_passwords() {
+        for (password, expected) in [
+            ("correct horse battery", Ok(())),
+            ("都江堰分水鱼嘴飞沙堰宝瓶", Ok(())),
+            ("shortandfine", Ok(())),
+            ("elevenchars", Err(PasswordError::Short)),
+            ("", Err(PasswordError::Short)),
+            ("abababababababab", Err(PasswordError::Repetitive)),
+            ("Password1234", Err(PasswordError::Common)),
+            ("AdministratoR2026!", Err(PasswordError::Common)),
+            ("zhangwei loves tea", Err(PasswordError::Name)),
+        ] {
+            assert_eq!(validate("zhangwei", password), expected, "{password}");
+        }
+        assert_eq!(validate("li", "a little of everything"), Ok(()));
+        assert_eq!(validate("li", &"abcdefgh".repeat(40)), Err(PasswordError::Long));
+    }
+
+    #[test]
+    fn blocklist_is_normalized() {
+        for line in BLOCKLIST.lines() {
+            assert_eq!(line, line.to_lowercase().trim(), "{line}");
+            assert!(!line.is_empty());
+        }
+    }
+}

@@ -1,0 +1,190 @@
+// Built-in authorization policies. Requests are denied by default, and `forbid` overrides `permit`. Custom
+// policies are evaluated together with these.
+//
+// Role::"operator": the user holds the role globally, or for every data center of the object. Writes require
+// this.
+//
+// AnyScope::"operator": the user holds the role in at least one scope. This suffices for reads, because the
+// operator of one data center needs to see the state of the others.
+
+// A user without a role is denied everything, even what a custom policy permits to all.
+@id("no-role")
+forbid (principal, action, resource)
+unless
+{
+    principal in
+        [
+            AnyScope::"administrator",
+            AnyScope::"operator",
+            AnyScope::"approver",
+            AnyScope::"application-team",
+            AnyScope::"member",
+            AnyScope::"auditor"
+        ]
+};
+
+// Every user manages their own session and credentials. If the custom policies are invalid, only this policy
+// and "no-role" remain in effect.
+@id("self-service")
+permit (
+    principal,
+    action in [
+        Action::"health.read",
+        Action::"sessions.create",
+        Action::"sessions.read",
+        Action::"sessions.delete",
+        Action::"passwords.change",
+        Action::"second-factors.change"
+    ],
+    resource
+);
+
+// Every user reads the status summary and API discovery.
+@id("status")
+permit (
+    principal,
+    action in [Action::"discovery.read", Action::"status.read"],
+    resource
+);
+
+// Staff and auditors read the platform's state. Tenants (role "member") do not.
+// A kind is "restricted" unless it declares another access class.
+@id("read-platform")
+permit (
+    principal,
+    action in [
+        Action::"metrics.read",
+        Action::"routing.read",
+        Action::"resources.read",
+        Action::"readiness.read",
+        Action::"evidence.read"
+    ],
+    resource
+)
+when
+{
+    principal in
+        [
+            AnyScope::"administrator",
+            AnyScope::"operator",
+            AnyScope::"approver",
+            AnyScope::"application-team",
+            AnyScope::"auditor"
+        ]
+}
+unless { action == Action::"resources.read" && resource.class == "restricted" };
+
+// Application reports aggregate the data of all tenants, so tenants and application teams are excluded.
+@id("reports")
+permit (
+    principal,
+    action == Action::"reports.read",
+    resource
+)
+when
+{
+    principal in
+        [
+            AnyScope::"administrator",
+            AnyScope::"operator",
+            AnyScope::"approver",
+            AnyScope::"auditor"
+        ]
+};
+
+// Logs contain customer identifiers.
+@id("logs")
+permit (
+    principal,
+    action == Action::"logs.read",
+    resource
+)
+when
+{
+    principal in
+        [
+            AnyScope::"operator",
+            AnyScope::"application-team",
+            AnyScope::"auditor"
+        ]
+};
+
+// Users, tokens and the audit log.
+@id("read-access-control")
+permit (
+    principal,
+    action in [
+        Action::"tokens.read",
+        Action::"users.read",
+        Action::"access-tokens.read",
+        Action::"audit.read"
+    ],
+    resource
+)
+when { principal in [AnyScope::"administrator", AnyScope::"auditor"] };
+
+// Administrators manage resources of every access class, and users. A store backup contains both.
+@id("administration")
+permit (
+    principal in Role::"administrator",
+    action in [
+        Action::"resources.read",
+        Action::"resources.write",
+        Action::"resources.delete",
+        Action::"tokens.write",
+        Action::"users.write",
+        Action::"access-tokens.write",
+        Action::"app-tokens.issue",
+        Action::"store.backup"
+    ],
+    resource
+);
+
+// Application teams manage workloads. Admission separately requires an operator certificate to change a
+// command.
+@id("applications")
+permit (
+    principal in Role::"application-team",
+    action in [Action::"resources.write", Action::"resources.delete"],
+    resource
+)
+when { resource.class == "workload" };
+
+// Day-to-day operations.
+@id("operation")
+permit (
+    principal in Role::"operator",
+    action in [
+        Action::"operations.create",
+        Action::"units.allow-failover",
+        Action::"units.rebuild",
+        Action::"datacenters.drain",
+        Action::"alerts.silence",
+        Action::"preflight-checks.create",
+        Action::"evidence.create",
+        Action::"store.compact"
+    ],
+    resource
+);
+
+// Four-eyes approval. The API server separately rejects self-approval.
+@id("approval")
+permit (
+    principal in Role::"approver",
+    action in [Action::"operations.approve", Action::"operations.reject"],
+    resource
+);
+
+// Platform processes authenticate by certificate and have fixed permissions. No policy can grant these to a
+// user.
+@id("machines")
+forbid (
+    principal,
+    action in [
+        Action::"hosts.join",
+        Action::"certificates.issue",
+        Action::"agents.report",
+        Action::"gateways.report"
+    ],
+    resource
+);

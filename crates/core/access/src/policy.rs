@@ -1,0 +1,238 @@
+//! Evaluates the built-in Cedar policies (`policies.cedar`) together with custom ones.
+//!
+//! Requests are denied by default. An evaluation error also denies: Cedar itself would skip the failing
+//! policy, even a `forbid`.
+
+mod any_scope;
+mod parser;
+mod schema;
+
+use std::collections::BTreeSet;
+use std::sync::LazyLock;
+
+use cedar_policy::{AuthorizationError, Decision, Effect, Policy, PolicySet, Response};
+use dujiang_api::{AccessClass, DcId};
+
+pub use self::parser::PolicyError;
+pub use self::schema::Object;
+use self::schema::RequestContext;
+use crate::{Action, Grant, Role};
+
+/// The built-in policies, named by their `@id`.
+static BUILT_IN: LazyLock<PolicySet> = LazyLock::new(|| {
+    parser::parse(include_str!("policies.cedar"), |_, id| id.to_owned()).expect("built-in policies are valid")
+});
+
+/// Policies that remain in effect when the custom policies are invalid.
+const FAIL_CLOSED_POLICIES: [&str; 2] = ["no-role", "self-service"];
+
+/// Stack size for nested conditions. Each level takes up to 100 KB in a debug build, and an overflow aborts
+/// the process.
+const STACK_BYTES: usize = 16 * 1024 * 1024;
+
+/// Why a request is denied.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub enum Denial {
+    /// No policy permits it.
+    #[error("{action} is not permitted for {roles}")]
+    NotPermitted {
+        /// The requested action.
+        action: Action,
+        /// The user's grants.
+        roles: String,
+    },
+    /// A policy forbids it.
+    #[error("{action} is forbidden by policy {policy}")]
+    Forbidden {
+        /// The requested action.
+        action: Action,
+        /// The policy's `@id`, preceded by its position if it is a custom policy.
+        policy: String,
+    },
+    /// The policies could not be evaluated.
+    #[error("{action} is denied: {reason}")]
+    Indeterminate {
+        /// The requested action.
+        action: Action,
+        /// The parse or evaluation error.
+        reason: String,
+    },
+}
+
+impl Denial {
+    fn not_permitted(grants: &BTreeSet<Grant>, action: Action) -> Self {
+        let roles: Vec<String> = grants.iter().map(Grant::to_string).collect();
+        Self::NotPermitted { action, roles: roles.join(", ") }
+    }
+}
+
+/// A validated policy set.
+#[derive(Debug, Clone)]
+pub struct Policies {
+    /// The unmodified policies.
+    exact: PolicySet,
+    /// The policies rewritten for a target of which only kind and access class are known.
+    any_scope: PolicySet,
+    /// Why the custom policies could not be loaded.
+    load_error: Option<String>,
+}
+
+impl Policies {
+    /// The built-in policies only.
+    pub fn built_in() -> Self {
+        Self::with_custom("").expect("built-in policies are valid")
+    }
+
+    /// The built-in policies plus custom Cedar source.
+    pub fn with_custom(custom: &str) -> Result<Self, PolicyError> {
+        with_large_stack(|| {
+            let named = |n, id: &str| if id.is_empty() { format!("{n}") } else { format!("{n} ({id})") };
+            let custom = parser::parse(custom, named)?;
+            let mut all = BUILT_IN.clone();
+            all.merge(&custom, false).map_err(|error| PolicyError::without_position(&error))?;
+            Self::new(all)
+        })
+    }
+
+    /// Fallback for invalid custom policies: permits only self-service, and names `reason` in each denial.
+    pub fn fail_closed(reason: String) -> Self {
+        let remains =
+            |policy: &&Policy| policy.annotation("id").is_some_and(|id| FAIL_CLOSED_POLICIES.contains(&id));
+        let remaining = PolicySet::from_policies(BUILT_IN.policies().filter(remains).cloned());
+        let remaining =
+            Self::new(remaining.expect("policy IDs are unique")).expect("built-in policies are valid");
+        Self { load_error: Some(reason), ..remaining }
+    }
+
+    fn new(exact: PolicySet) -> Result<Self, PolicyError> {
+        Ok(Self { any_scope: any_scope::rewrite(&exact)?, exact, load_error: None })
+    }
+
+    /// Authorizes an action on a known target.
+    pub fn authorize(
+        &self,
+        user: &str,
+        grants: &BTreeSet<Grant>,
+        action: Action,
+        object: &Object,
+    ) -> Result<(), Denial> {
+        let indeterminate = |reason| Denial::Indeterminate { action, reason };
+        let user =
+            schema::user(user, &effective_roles(grants, &object.data_centers), &roles_in_any_scope(grants));
+        let context = schema::object(object).and_then(|object| RequestContext::new(user, object));
+        let response = context.and_then(|context| with_large_stack(|| context.evaluate(&self.exact, action)));
+        let response = response.map_err(indeterminate)?;
+        match response.diagnostics().errors().next() {
+            Some(error) => Err(indeterminate(error.to_string())),
+            None => self.to_result(&response, grants, action),
+        }
+    }
+
+    /// Succeeds if the action may be permitted on some object of the kind. For requests that name their
+    /// target in the body; the handler must still call [`Self::authorize`].
+    pub fn authorize_any_scope(
+        &self,
+        user: &str,
+        grants: &BTreeSet<Grant>,
+        action: Action,
+        kind: &str,
+        class: AccessClass,
+    ) -> Result<(), Denial> {
+        let contexts = any_scope_contexts(user, grants, Some((kind, class)))
+            .map_err(|reason| Denial::Indeterminate { action, reason })?;
+        with_large_stack(|| self.authorize_any(&contexts, grants, action))
+    }
+
+    /// The actions that may be permitted on some object. Clients hide all others.
+    pub fn allowed_actions(&self, user: &str, grants: &BTreeSet<Grant>) -> Vec<Action> {
+        let contexts = any_scope_contexts(user, grants, None).unwrap_or_default();
+        let is_allowed = |action: &Action| self.authorize_any(&contexts, grants, *action).is_ok();
+        with_large_stack(|| Action::ALL.iter().copied().filter(is_allowed).collect())
+    }
+
+    fn authorize_any(
+        &self,
+        contexts: &[RequestContext],
+        grants: &BTreeSet<Grant>,
+        action: Action,
+    ) -> Result<(), Denial> {
+        let mut denial = Denial::not_permitted(grants, action);
+        for context in contexts {
+            let response = context.evaluate(&self.any_scope, action);
+            let response = response.map_err(|reason| Denial::Indeterminate { action, reason })?;
+            // A `forbid` that applies to every object is listed as a reason.
+            let depends_on_object =
+                response.diagnostics().reason().next().is_none() && self.may_permit(&response);
+            match self.to_result(&response, grants, action) {
+                Err(reason) if !depends_on_object => denial = reason,
+                _ => return Ok(()),
+            }
+        }
+        Err(denial)
+    }
+
+    /// True if a `permit` policy depends on unknown attributes of the object.
+    fn may_permit(&self, response: &Response) -> bool {
+        response.diagnostics().errors().any(|AuthorizationError::PolicyEvaluationError(error)| {
+            let policy = self.any_scope.policy(error.policy_id());
+            policy.is_some_and(|policy| policy.effect() == Effect::Permit)
+        })
+    }
+
+    fn to_result(&self, response: &Response, grants: &BTreeSet<Grant>, action: Action) -> Result<(), Denial> {
+        if response.decision() == Decision::Allow {
+            return Ok(());
+        }
+        if let Some(reason) = self.load_error.clone() {
+            return Err(Denial::Indeterminate { action, reason });
+        }
+        Err(match response.diagnostics().reason().next() {
+            Some(policy) => Denial::Forbidden { action, policy: policy.to_string() },
+            None => Denial::not_permitted(grants, action),
+        })
+    }
+}
+
+fn with_large_stack<T>(work: impl FnOnce() -> T) -> T {
+    stacker::grow(STACK_BYTES, work)
+}
+
+/// Contexts with an unknown target: one for each combination of roles that can apply to a target.
+fn any_scope_contexts(
+    user: &str,
+    grants: &BTreeSet<Grant>,
+    kind: Option<(&str, AccessClass)>,
+) -> Result<Vec<RequestContext>, String> {
+    let held = roles_in_any_scope(grants);
+    let context =
+        |roles| RequestContext::new(schema::user(user, &roles, &held), schema::unknown_object(kind)?);
+    role_combinations(grants).into_iter().map(context).collect()
+}
+
+/// Roles held in any scope.
+fn roles_in_any_scope(grants: &BTreeSet<Grant>) -> BTreeSet<Role> {
+    grants.iter().map(|grant| grant.role).collect()
+}
+
+/// Roles held globally or for each of the data centers.
+fn effective_roles(grants: &BTreeSet<Grant>, data_centers: &BTreeSet<DcId>) -> BTreeSet<Role> {
+    let at = |role, at| Grant { role, scope: at }.is_implied_by(grants);
+    let everywhere = |role| data_centers.iter().all(|dc| at(role, Some(dc.clone())));
+    let covers = |role: &Role| if data_centers.is_empty() { at(*role, None) } else { everywhere(*role) };
+    roles_in_any_scope(grants).into_iter().filter(covers).collect()
+}
+
+/// The global roles combined with every subset of the scoped roles.
+fn role_combinations(grants: &BTreeSet<Grant>) -> Vec<BTreeSet<Role>> {
+    let global = effective_roles(grants, &BTreeSet::new());
+    let scoped = roles_in_any_scope(grants).into_iter().filter(|role| !global.contains(role));
+    let mut sets = vec![global.clone()];
+    for role in scoped {
+        let with: Vec<_> = sets.iter().map(|set| set.iter().copied().chain([role]).collect()).collect();
+        sets.extend(with);
+    }
+    sets
+}
+
+#[cfg(test)]
+mod tests;

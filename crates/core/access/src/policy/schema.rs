@@ -1,0 +1,134 @@
+//! The Cedar schema, and conversion of users and targets to Cedar entities.
+
+use std::collections::{BTreeSet, HashMap};
+use std::str::FromStr as _;
+use std::sync::LazyLock;
+
+use cedar_policy::{
+    Authorizer, Context, Entities, Entity, EntityId, EntityTypeName, EntityUid, PolicySet, Request, Response,
+    RestrictedExpression, Schema,
+};
+use dujiang_api::{AccessClass, DcId};
+
+use crate::{Action, Role};
+
+/// Attributes of a request's target: `resource` in Cedar.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Object {
+    /// Plural name of the kind, such as `applications`; empty if there is no target.
+    pub kind: String,
+    /// The access class that the kind declares.
+    pub class: AccessClass,
+    /// Resource name; empty for a collection.
+    pub name: String,
+    /// Data centers that the request affects.
+    pub data_centers: BTreeSet<DcId>,
+    /// The zone it belongs to.
+    pub zone: Option<String>,
+    /// The tenant it belongs to.
+    pub tenant: Option<String>,
+}
+
+/// The types and actions that policies are validated against.
+pub(super) static SCHEMA: LazyLock<Schema> = LazyLock::new(|| {
+    let (schema, _) = Schema::from_cedarschema_str(&text()).expect("the schema is valid");
+    schema
+});
+
+fn text() -> String {
+    let roles = quoted(Role::ALL.map(Role::as_str));
+    let actions = quoted(Action::ALL.iter().map(|action| action.as_str()));
+    format!(
+        "entity Role enum [{roles}];
+        entity AnyScope enum [{roles}];
+        entity User in [Role, AnyScope];
+        entity Object {{
+            kind: String,
+             class: String,
+            name: String,
+            data_centers: Set<String>,
+            zone?: String,
+            tenant?: String,
+        }};
+        action {actions} appliesTo {{ principal: User, resource: Object }};"
+    )
+}
+
+fn quoted<'a>(names: impl IntoIterator<Item = &'a str>) -> String {
+    let names: Vec<String> = names.into_iter().map(|name| format!("{name:?}")).collect();
+    names.join(", ")
+}
+
+/// A type of the schema.
+struct Type(LazyLock<EntityTypeName>);
+
+static ACTION: Type = Type(LazyLock::new(|| named("Action")));
+static OBJECT: Type = Type(LazyLock::new(|| named("Object")));
+static ROLE: Type = Type(LazyLock::new(|| named("Role")));
+static ANY_SCOPE: Type = Type(LazyLock::new(|| named("AnyScope")));
+static USER: Type = Type(LazyLock::new(|| named("User")));
+
+fn named(name: &str) -> EntityTypeName {
+    EntityTypeName::from_str(name).expect("the type name is valid")
+}
+
+impl Type {
+    fn uid(&self, name: &str) -> EntityUid {
+        EntityUid::from_type_name_and_id(self.0.clone(), EntityId::new(name))
+    }
+}
+
+/// The user entity, with its roles for the target and its roles in any scope.
+pub(super) fn user(name: &str, for_object: &BTreeSet<Role>, in_any_scope: &BTreeSet<Role>) -> Entity {
+    let roles = for_object.iter().map(|role| ROLE.uid(role.as_str()));
+    let any_scope = in_any_scope.iter().map(|role| ANY_SCOPE.uid(role.as_str()));
+    Entity::new_no_attrs(USER.uid(name), roles.chain(any_scope).collect())
+}
+
+/// The entity of a known target.
+pub(super) fn object(object: &Object) -> Result<Entity, String> {
+    let Object { kind, class, name, data_centers, zone, tenant } = object;
+    let text = |text: &str| RestrictedExpression::new_string(text.to_owned());
+    let data_centers = data_centers.iter().map(|dc| text(dc.as_str()));
+    let mut attributes = HashMap::from([
+        ("kind".to_owned(), text(kind)),
+        ("class".to_owned(), text(class.as_str())),
+        ("name".to_owned(), text(name)),
+        ("data_centers".to_owned(), RestrictedExpression::new_set(data_centers)),
+    ]);
+    attributes.extend(zone.iter().map(|zone| ("zone".to_owned(), text(zone))));
+    attributes.extend(tenant.iter().map(|tenant| ("tenant".to_owned(), text(tenant))));
+    let uid = OBJECT.uid(&format!("{kind}/{name}"));
+    Entity::new(uid, attributes, [].into()).map_err(|error| error.to_string())
+}
+
+/// The entity of a target of which at most kind and access class are known.
+pub(super) fn unknown_object(kind: Option<(&str, AccessClass)>) -> Result<Entity, String> {
+    let attributes = kind.into_iter().flat_map(|(kind, class)| [("kind", kind), ("class", class.as_str())]);
+    let attributes =
+        attributes.map(|(name, value)| (name.to_owned(), RestrictedExpression::new_string(value.to_owned())));
+    Entity::new(OBJECT.uid(""), attributes.collect(), [].into()).map_err(|error| error.to_string())
+}
+
+/// The principal and resource of an authorization request.
+pub(super) struct RequestContext {
+    user: EntityUid,
+    object: EntityUid,
+    entities: Entities,
+}
+
+impl RequestContext {
+    pub(super) fn new(user: Entity, object: Entity) -> Result<Self, String> {
+        let (uid, object_uid) = (user.uid(), object.uid());
+        let entities = Entities::from_entities([user, object], None).map_err(|error| error.to_string())?;
+        Ok(Self { user: uid, object: object_uid, entities })
+    }
+
+    /// Evaluates the policies for an action.
+    pub(super) fn evaluate(&self, policies: &PolicySet, action: Action) -> Result<Response, String> {
+        let (user, action, object) = (self.user.clone(), ACTION.uid(action.as_str()), self.object.clone());
+        let request = Request::new(user, action, object, Context::empty(), None);
+        let request = request.map_err(|error| error.to_string())?;
+        Ok(Authorizer::new().is_authorized(&request, policies, &self.entities))
+    }
+}

@@ -1,0 +1,83 @@
+//! User roles.
+
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// A user role. The permissions of several roles are additive.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Role {
+    /// Manages users and resources.
+    Administrator,
+    /// Requests operations, such as moves and drains.
+    Operator,
+    /// Approves operations that another user requested.
+    Approver,
+    /// Manages applications.
+    ApplicationTeam,
+    /// A tenant's user: reads the status summary.
+    Member,
+    /// Has read-only access, including to the audit log.
+    Auditor,
+}
+
+impl Role {
+    /// Every role, in the order of the documented permission matrix.
+    pub const ALL: [Self; 6] = [
+        Self::Administrator,
+        Self::Operator,
+        Self::Approver,
+        Self::ApplicationTeam,
+        Self::Member,
+        Self::Auditor,
+    ];
+
+    /// The roles of an operator certificate. Its holder could create any user anyway.
+    pub const CERTIFICATE_ROLES: [Self; 3] = [Self::Administrator, Self::Operator, Self::Approver];
+
+    /// Its name in documents, policies and on the command line.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Administrator => "administrator",
+            Self::Operator => "operator",
+            Self::Approver => "approver",
+            Self::ApplicationTeam => "application-team",
+            Self::Member => "member",
+            Self::Auditor => "auditor",
+        }
+    }
+}
+
+impl fmt::Display for Role {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.as_str())
+    }
+}
+
+impl FromStr for Role {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        Self::ALL.into_iter().find(|role| role.as_str() == text).ok_or_else(|| {
+            let all = Self::ALL.map(Self::as_str).join(", ");
+            format!("{text:?} is not a role; use one of {all}")
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn round_trips() {
+        for role in Role::ALL {
+            assert_eq!(role.as_str().parse(), Ok(role));
+            assert_eq!(serde_json::to_value(role).unwrap(), role.as_str());
+        }
+        assert!("root".parse::<Role>().unwrap_err().contains("application-team"));
+    }
+}

@@ -1,0 +1,157 @@
+//! OAuth 2 access tokens for the clients of an application, and the issuer that the application trusts.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+use crate::PlatformId;
+
+/// Maximum lifetime of a token issued by the platform, in seconds. Tokens cannot be revoked.
+pub const TOKEN_TTL_S_MAX: u32 = 24 * 60 * 60;
+/// Maximum size of subject, scopes and claims together, so that the token fits into a request header.
+const CLAIM_BYTES_MAX: usize = 2048;
+/// Claims that only the issuer sets (RFC 7519, section 4.1; RFC 8693, section 4.2).
+const RESERVED_CLAIMS: [&str; 8] = ["iss", "sub", "aud", "exp", "nbf", "iat", "jti", "scope"];
+
+/// The `iss` claim of tokens that the platform issues.
+pub fn platform_issuer(platform: &PlatformId) -> String {
+    format!("urn:dujiang:{platform}")
+}
+
+/// The external OIDC provider that issues an application's access tokens in place of the platform.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AuthSpec {
+    /// Issuer URL, exactly as in the `iss` claim. The signing keys are found by OIDC discovery.
+    pub issuer: String,
+    /// Required value of the `aud` claim.
+    pub audience: String,
+    /// PEM file, on every agent host, with the CA of the provider's TLS certificate. Required for HTTPS.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_file: Option<String>,
+    /// File, on every control server host, with an access token for reading the application's reports.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub report_token_file: Option<String>,
+    /// File, on the supervisor's host, with an access token for drills and generated load.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub drill_token_file: Option<String>,
+}
+
+impl AuthSpec {
+    /// Returns the validation errors, each starting with the field's name.
+    pub fn validate(&self) -> Vec<String> {
+        let mut errors = Vec::new();
+        if self.issuer.starts_with("https://") {
+            if self.ca_file.is_none() {
+                errors.push("ca_file: is required to verify the provider's TLS certificate".to_owned());
+            }
+        } else if !is_loopback_url(&self.issuer) {
+            errors.push(format!("issuer: {:?} must start with https://", self.issuer));
+        }
+        if self.audience.is_empty() {
+            errors.push("audience: must not be empty".to_owned());
+        }
+        for (field, file) in [
+            ("ca_file", &self.ca_file),
+            ("report_token_file", &self.report_token_file),
+            ("drill_token_file", &self.drill_token_file),
+        ] {
+            if let Some(file) = file.as_ref().filter(|file| !file.starts_with('/')) {
+                errors.push(format!("{field}: {file:?} must be an absolute path"));
+            }
+        }
+        errors
+    }
+}
+
+/// True for `http://ADDRESS:PORT[/PATH]` with a loopback address: the only URLs trusted without TLS.
+pub fn is_loopback_url(url: &str) -> bool {
+    let address = url.strip_prefix("http://").and_then(|rest| rest.split('/').next()?.parse().ok());
+    address.is_some_and(|address: SocketAddr| address.ip().is_loopback())
+}
+
+/// A JSON Web Key Set (RFC 7517, section 5).
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Jwks {
+    /// Public keys, as the issuer publishes them.
+    #[schema(value_type = Vec<Object>)]
+    pub keys: Vec<Value>,
+}
+
+/// Body of `POST /v1/applications/{name}/tokens`. The application defines what scopes and claims mean.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AppTokenRequest {
+    /// The `sub` claim.
+    pub subject: String,
+    /// Elements of the `scope` claim.
+    #[serde(default)]
+    pub scopes: Vec<String>,
+    /// Additional claims.
+    #[serde(default)]
+    pub claims: BTreeMap<String, String>,
+    /// Lifetime in seconds, from 1 to 86400.
+    pub ttl_s: u32,
+}
+
+impl AppTokenRequest {
+    /// A request with the maximum lifetime.
+    pub fn new(subject: &str, scopes: &[&str], claims: &[(&str, &str)]) -> Self {
+        Self {
+            subject: subject.to_owned(),
+            scopes: scopes.iter().map(|&scope| scope.to_owned()).collect(),
+            claims: claims.iter().map(|&(name, value)| (name.to_owned(), value.to_owned())).collect(),
+            ttl_s: TOKEN_TTL_S_MAX,
+        }
+    }
+
+    /// Returns the first validation error, starting with the field's name.
+    pub fn validate(&self) -> Result<(), String> {
+        if serde_json::to_vec(self).map_or(true, |json| json.len() > CLAIM_BYTES_MAX) {
+            return Err(format!("claims: subject, scopes and claims exceed {CLAIM_BYTES_MAX} bytes"));
+        }
+        if self.subject.is_empty() {
+            return Err("subject: must not be empty".to_owned());
+        }
+        let is_scope = |scope: &str| !scope.is_empty() && scope.bytes().all(|byte| byte.is_ascii_graphic());
+        if let Some(scope) = self.scopes.iter().find(|scope| !is_scope(scope)) {
+            return Err(format!("scopes: {scope:?} must be printable ASCII without spaces"));
+        }
+        if let Some(name) = RESERVED_CLAIMS.iter().find(|name| self.claims.contains_key(**name)) {
+            return Err(format!("claims: {name} is set by the issuer; remove it"));
+        }
+        if !(1..=TOKEN_TTL_S_MAX).contains(&self.ttl_s) {
+            return Err(format!("ttl_s: {} is not between 1 and {TOKEN_TTL_S_MAX}", self.ttl_s));
+        }
+        Ok(())
+    }
+}
+
+/// An issued access token (RFC 6749, section 5.1).
+#[derive(Serialize, Deserialize, ToSchema)]
+pub struct AppToken {
+    /// The signed JWT.
+    pub access_token: String,
+    /// Always `Bearer`.
+    pub token_type: String,
+    /// Lifetime in seconds.
+    pub expires_in: u32,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn plain_http_is_trusted_only_on_loopback() {
+        assert!(is_loopback_url("http://127.0.0.1:80/realm") && is_loopback_url("http://[::1]:80"));
+        for url in
+            ["http://10.0.0.1:80", "http://127.0.0.1:80@evil.example", "http://127.0.0.1.evil.example:80", ""]
+        {
+            assert!(!is_loopback_url(url), "{url}");
+        }
+    }
+}

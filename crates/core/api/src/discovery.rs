@@ -1,0 +1,80 @@
+//! The discovery document, from which the CLI and the console learn the kinds and their table columns.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+/// Response of `GET /v1/api-resources`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Discovery {
+    /// The kinds, each after those that it refers to.
+    pub kinds: Vec<KindInfo>,
+    /// By plural, the `resources.*` actions that the calling user has in at least one scope.
+    #[serde(default)]
+    pub allowed_actions: BTreeMap<String, Vec<String>>,
+}
+
+impl Discovery {
+    /// The kind with this name, plural or short name, ignoring case.
+    pub fn find(&self, word: &str) -> Option<&KindInfo> {
+        self.kinds.iter().find(|kind| kind.is_named(word))
+    }
+}
+
+/// Description of one kind.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct KindInfo {
+    /// The `kind` field of its documents, such as `DataCenter`.
+    pub kind: String,
+    /// The URL path segment, such as `datacenters`.
+    pub plural: String,
+    /// Abbreviations.
+    pub short_names: Vec<String>,
+    /// What the kind represents.
+    pub description: String,
+    /// Whether it supports `PUT`.
+    pub writable: bool,
+    /// Table columns after the name.
+    pub columns: Vec<Column>,
+}
+
+impl KindInfo {
+    pub(crate) fn is_named(&self, word: &str) -> bool {
+        [&self.kind, &self.plural]
+            .into_iter()
+            .chain(&self.short_names)
+            .any(|name| name.eq_ignore_ascii_case(word))
+    }
+}
+
+/// A table column.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Column {
+    /// Heading.
+    pub name: String,
+    /// JSON pointer (RFC 6901) to the value in a document.
+    pub pointer: String,
+}
+
+impl Column {
+    /// Formats the column's value in `document`; empty if it is absent.
+    pub fn cell(&self, document: &Value) -> String {
+        document.pointer(&self.pointer).map(format_cell).unwrap_or_default()
+    }
+}
+
+fn format_cell(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        Value::Array(items) => items.iter().map(format_cell).collect::<Vec<_>>().join(","),
+        Value::Object(fields) => fields
+            .iter()
+            .map(|(name, value)| format!("{name}={}", format_cell(value)))
+            .collect::<Vec<_>>()
+            .join(","),
+        scalar => scalar.to_string(),
+    }
+}

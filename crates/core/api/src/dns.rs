@@ -1,0 +1,312 @@
+//! DNS load balancing: an application's DNS spec, and the choice of a data center by region, health and
+//! weight.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+pub use crate::network::AddressRange;
+use crate::{DcId, RegionId, Revision};
+
+/// The DNS names of an application.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DnsSpec {
+    /// The zone for which the gateways are authoritative, without a trailing dot.
+    pub zone: String,
+    /// Single labels that resolve to the gateways, such as `www`; `@` is the zone apex.
+    pub names: BTreeSet<String>,
+    /// UDP and TCP port of the DNS servers.
+    #[serde(default = "default_port")]
+    pub port: u16,
+    /// Record TTL in seconds, which bounds how long clients keep using a failed data center.
+    #[serde(default = "default_ttl_s")]
+    pub ttl_s: u16,
+    /// Weight of each data center within its region. The default is 1; 0 excludes it.
+    #[serde(default)]
+    pub weights: BTreeMap<DcId, u16>,
+    /// Client networks by region. The longest matching prefix wins.
+    #[serde(default)]
+    pub regions: BTreeMap<RegionId, BTreeSet<AddressRange>>,
+    /// Resolvers whose EDNS client subnet option (RFC 7871) is trusted.
+    #[serde(default)]
+    pub resolvers: BTreeSet<AddressRange>,
+}
+
+fn default_port() -> u16 {
+    53
+}
+
+fn default_ttl_s() -> u16 {
+    10
+}
+
+/// A longer TTL would keep clients on a failed data center for too long.
+const TTL_S_MAX: u16 = 300;
+/// Leaves space for a label within the 253-byte limit of a name.
+const ZONE_LEN_MAX: usize = 180;
+
+impl DnsSpec {
+    /// The fully qualified names that resolve to the gateways, without a trailing dot.
+    pub fn host_names(&self) -> impl Iterator<Item = String> {
+        self.names
+            .iter()
+            .map(|name| if name == "@" { self.zone.clone() } else { format!("{name}.{}", self.zone) })
+    }
+
+    /// Returns the validation errors, each starting with the field's name.
+    pub fn validate(&self) -> Vec<String> {
+        let mut errors = Vec::new();
+        let mut require = |valid: bool, message: String| {
+            if !valid {
+                errors.push(message);
+            }
+        };
+        let zone_ok = self.zone.len() <= ZONE_LEN_MAX && self.zone.split('.').all(is_label);
+        require(zone_ok, format!("zone: {:?} is not a domain name such as shop.example", self.zone));
+        require(!self.names.is_empty(), "names: must not be empty".to_owned());
+        for name in &self.names {
+            let server = name.starts_with("ns-");
+            require(
+                name == "@" || is_label(name),
+                format!("names: {name:?} is not one label in lower case, or @"),
+            );
+            require(!server, format!("names: {name:?}: the prefix ns- is reserved for name servers"));
+        }
+        require(
+            (1..=TTL_S_MAX).contains(&self.ttl_s),
+            format!("ttl_s: {} is not between 1 and {TTL_S_MAX}", self.ttl_s),
+        );
+        require(self.port > 0, "port: must not be 0".to_owned());
+        errors
+    }
+}
+
+fn is_label(text: &str) -> bool {
+    let inner = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
+    !text.is_empty()
+        && text.len() <= 63
+        && text.bytes().all(inner)
+        && !text.starts_with('-')
+        && !text.ends_with('-')
+}
+
+/// The data that a gateway needs to serve DNS; part of the routing table.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DnsTable {
+    /// The application's DNS spec.
+    pub spec: DnsSpec,
+    /// Endpoints by data center.
+    pub data_centers: BTreeMap<DcId, DnsEndpoint>,
+    /// The zone's serial number: the revision of the application.
+    pub serial: Revision,
+}
+
+/// A data center as a DNS target.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DnsEndpoint {
+    /// The data center's region.
+    pub region: RegionId,
+    /// Address for clients and resolvers.
+    #[schema(value_type = String)]
+    pub address: IpAddr,
+    /// Address for health checks by other data centers.
+    #[schema(value_type = String)]
+    pub health: SocketAddr,
+    /// Whether it is excluded from DNS responses.
+    pub drained: bool,
+}
+
+impl DnsTable {
+    /// The region of a client address.
+    pub fn region_of(&self, address: IpAddr) -> Option<&RegionId> {
+        let ranges =
+            self.spec.regions.iter().flat_map(|(region, ranges)| ranges.iter().map(move |r| (region, *r)));
+        let local = ranges.filter(|(_, range)| range.contains(address));
+        local.max_by_key(|(_, range)| range.prefix()).map(|(region, _)| region)
+    }
+
+    /// Whether the resolver's EDNS client subnet option is trusted.
+    pub fn trusts(&self, resolver: IpAddr) -> bool {
+        self.spec.resolvers.iter().any(|range| range.contains(resolver))
+    }
+
+    /// The undrained data centers with a positive weight, preferring reachable ones and then the client's
+    /// region. If none is reachable it fails open, because the fault is probably local.
+    pub fn candidates(
+        &self,
+        region: Option<&RegionId>,
+        unreachable: &BTreeSet<DcId>,
+    ) -> Vec<(&DcId, &DnsEndpoint, u16)> {
+        let weight = |dc: &DcId| self.spec.weights.get(dc).copied().unwrap_or(1);
+        let eligible: Vec<_> = self
+            .data_centers
+            .iter()
+            .map(|(dc, endpoint)| (dc, endpoint, weight(dc)))
+            .filter(|(_, endpoint, weight)| !endpoint.drained && *weight > 0)
+            .collect();
+        let reachable: Vec<_> =
+            eligible.iter().filter(|(dc, ..)| !unreachable.contains(*dc)).copied().collect();
+        let reachable = if reachable.is_empty() { eligible } else { reachable };
+        let local: Vec<_> =
+            reachable.iter().filter(|(_, endpoint, _)| Some(&endpoint.region) == region).copied().collect();
+        if local.is_empty() { reachable } else { local }
+    }
+
+    /// Selects a candidate in proportion to its weight, given a uniformly random `draw`.
+    pub fn pick(
+        &self,
+        region: Option<&RegionId>,
+        unreachable: &BTreeSet<DcId>,
+        draw: u64,
+    ) -> Option<(&DcId, &DnsEndpoint)> {
+        let candidates = self.candidates(region, unreachable);
+        let total: u64 = candidates.iter().map(|(_, _, weight)| u64::from(*weight)).sum();
+        let mut remaining = draw % total.max(1);
+        for (dc, endpoint, weight) in candidates {
+            match remaining.checked_sub(u64::from(weight)) {
+                Some(rest) => remaining = rest,
+                None => return Some((dc, endpoint)),
+            }
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn dc(name: &str) -> DcId {
+        DcId::new(name).unwrap()
+    }
+
+    fn region(name: &str) -> RegionId {
+        RegionId::new(name).unwrap()
+    }
+
+    fn table() -> DnsTable {
+        let endpoint = |name: &str, region_name: &str, number: u8| {
+            let address = IpAddr::from([10, 0, number, 1]);
+            let endpoint = DnsEndpoint {
+                region: region(region_name),
+                address,
+                health: SocketAddr::new(address, 7201),
+                drained: false,
+            };
+            (dc(name), endpoint)
+        };
+        let ranges = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect();
+        DnsTable {
+            spec: DnsSpec {
+                zone: "shop.example".to_owned(),
+                names: BTreeSet::from(["www".to_owned()]),
+                port: 53,
+                ttl_s: 10,
+                weights: BTreeMap::from([(dc("a"), 3)]),
+                regions: BTreeMap::from([
+                    (region("north"), ranges(&["192.0.2.0/24"])),
+                    (region("south"), ranges(&["192.0.0.0/16", "198.51.100.7/32"])),
+                ]),
+                resolvers: ranges(&["203.0.113.0/28"]),
+            },
+            data_centers: BTreeMap::from([
+                endpoint("a", "north", 1),
+                endpoint("b", "north", 2),
+                endpoint("c", "south", 3),
+            ]),
+            serial: Revision(7),
+        }
+    }
+
+    #[test]
+    fn rejects_invalid_spec() {
+        assert_eq!(table().spec.validate(), Vec::<String>::new());
+        let invalid = |change: &dyn Fn(&mut DnsSpec)| {
+            let mut spec = table().spec;
+            change(&mut spec);
+            spec.validate().len()
+        };
+        assert_eq!(invalid(&|spec| spec.zone = "Shop.example".to_owned()), 1);
+        assert_eq!(invalid(&|spec| spec.zone = "shop.example.".to_owned()), 1);
+        assert_eq!(invalid(&|spec| spec.zone.clear()), 1);
+        assert_eq!(invalid(&|spec| spec.names.clear()), 1);
+        assert_eq!(invalid(&|spec| spec.names = BTreeSet::from(["ns-a".to_owned(), "a.b".to_owned()])), 2);
+        assert_eq!(invalid(&|spec| spec.names = BTreeSet::from(["@".to_owned()])), 0);
+        assert_eq!(invalid(&|spec| (spec.ttl_s, spec.port) = (0, 0)), 2);
+    }
+
+    #[test]
+    fn parses_and_matches_cidr_ranges() {
+        for (range, address, inside) in [
+            ("10.1.0.0/16", "10.1.255.255", true),
+            ("10.1.0.0/16", "10.2.0.0", false),
+            ("10.1.2.3/32", "10.1.2.3", true),
+            ("10.1.2.3/32", "10.1.2.2", false),
+            ("0.0.0.0/0", "255.1.2.3", true),
+            ("10.1.0.0/16", "::ffff:10.1.2.3", true),
+            ("0.0.0.0/0", "2001:db8::1", false),
+        ] {
+            let range: AddressRange = range.parse().unwrap();
+            assert_eq!(range.contains(address.parse().unwrap()), inside, "{address} in {range}");
+        }
+        for bad in ["10.1.0.0", "10.1.0.1/16", "10.0.0.0/33", "x/8", "10.0.0.0/-1"] {
+            assert!(bad.parse::<AddressRange>().is_err(), "{bad}");
+        }
+    }
+
+    #[test]
+    fn selects_region_by_longest_prefix() {
+        let table = table();
+        let of = |address: &str| table.region_of(address.parse().unwrap()).map(RegionId::as_str);
+        assert_eq!(of("192.0.2.9"), Some("north"));
+        assert_eq!(of("192.0.3.9"), Some("south"));
+        assert_eq!(of("198.51.100.8"), None);
+        assert!(table.trusts("203.0.113.15".parse().unwrap()));
+        assert!(!table.trusts("203.0.113.16".parse().unwrap()));
+    }
+
+    #[test]
+    fn filters_by_health_region_and_drain() {
+        type Case<'a> = (&'a str, Option<&'a str>, &'a [&'a str], &'a [&'a str], &'a str);
+        let cases: &[Case] = &[
+            ("same region", Some("north"), &[], &[], "a b"),
+            ("second region", Some("south"), &[], &[], "c"),
+            ("unknown region", None, &[], &[], "a b c"),
+            ("one unreachable", Some("north"), &["a"], &[], "b"),
+            ("one drained", Some("north"), &[], &["b"], "a"),
+            ("region unreachable", Some("north"), &["a", "b"], &[], "c"),
+            ("drained and unreachable", Some("north"), &["a"], &["b"], "c"),
+            ("all unreachable", Some("north"), &["a", "b", "c"], &[], "a b"),
+            ("all unreachable and one drained", Some("south"), &["a", "b", "c"], &["c"], "a b"),
+        ];
+        for (case, from, unreachable, drained, expected) in cases {
+            let mut table = table();
+            for name in *drained {
+                table.data_centers.get_mut(&dc(name)).unwrap().drained = true;
+            }
+            let unreachable = unreachable.iter().map(|name| dc(name)).collect();
+            let from = from.map(region);
+            let selected = table.candidates(from.as_ref(), &unreachable);
+            let selected: Vec<&str> = selected.iter().map(|(dc, ..)| dc.as_str()).collect();
+            assert_eq!(selected.join(" "), *expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn picks_by_weight() {
+        let mut table = table();
+        let north = region("north");
+        let count = |table: &DnsTable, name: &str| {
+            let selected = (0..400).filter_map(|draw| table.pick(Some(&north), &BTreeSet::new(), draw));
+            selected.filter(|(dc, _)| dc.as_str() == name).count()
+        };
+        assert_eq!((count(&table, "a"), count(&table, "b")), (300, 100));
+        table.spec.weights.insert(dc("a"), 0);
+        assert_eq!((count(&table, "a"), count(&table, "b")), (0, 400));
+        table.data_centers.clear();
+        assert_eq!(table.pick(None, &BTreeSet::new(), 1), None);
+    }
+}

@@ -1,0 +1,91 @@
+//! Parameters of a drill, which injects a fault or moves a unit under load and measures the effect on clients.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::Kind;
+use crate::operation::{Params, Target};
+use crate::platform::DataCenterSpec;
+use crate::unit::UnitSpec;
+
+/// The kind of object that a drill targets.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub enum DrillTarget {
+    /// A data center, which is powered off.
+    #[serde(rename = "datacenters")]
+    DataCenter,
+    /// A unit, which is moved or whose primary is killed.
+    #[serde(rename = "units")]
+    Unit,
+}
+
+/// Injects a fault or moves a unit under load, and measures the effect on clients.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Drill {
+    /// The target's kind.
+    pub kind: DrillTarget,
+    /// The target's name.
+    pub object: String,
+    /// Moves the unit this many times instead of injecting a fault.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moves: Option<u32>,
+    /// Duration of the outage, of the observation after a crash, or of the pause between moves.
+    #[serde(default = "default_seconds")]
+    pub seconds: u32,
+    /// Requests per second of the application's workload.
+    #[serde(default = "default_rate")]
+    pub rate: u32,
+}
+
+/// Long enough for every component to react and settle.
+fn default_seconds() -> u32 {
+    15
+}
+
+/// Resolves an outage to a few hundredths of a second.
+fn default_rate() -> u32 {
+    60
+}
+
+impl Params for Drill {
+    const TYPE: &'static str = "drill";
+
+    fn target(&self) -> Target {
+        match self.kind {
+            DrillTarget::DataCenter => Target::new(DataCenterSpec::PLURAL, &self.object),
+            DrillTarget::Unit => Target::new(UnitSpec::PLURAL, &self.object),
+        }
+    }
+}
+
+impl fmt::Display for Drill {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { kind, object, moves, seconds, rate } = self;
+        match (kind, moves) {
+            (_, Some(1)) => write!(f, "move {object}"),
+            (_, Some(count)) => write!(f, "move {object} {count} times"),
+            (DrillTarget::DataCenter, None) => write!(f, "power off {object} for {seconds} s"),
+            (DrillTarget::Unit, None) => write!(f, "kill the primary of {object}"),
+        }?;
+        write!(f, " at {rate} requests/s")
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn displays_summary() {
+        let summary = |json: &str| serde_json::from_str::<Drill>(json).unwrap().to_string();
+        let outage = summary(r#"{"kind": "datacenters", "object": "chengdu-1"}"#);
+        assert_eq!(outage, "power off chengdu-1 for 15 s at 60 requests/s");
+        let crash = summary(r#"{"kind": "units", "object": "unit-1", "rate": 20}"#);
+        assert_eq!(crash, "kill the primary of unit-1 at 20 requests/s");
+        let moves = summary(r#"{"kind": "units", "object": "unit-1", "moves": 3, "rate": 20}"#);
+        assert_eq!(moves, "move unit-1 3 times at 20 requests/s");
+    }
+}

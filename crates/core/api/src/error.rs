@@ -1,0 +1,259 @@
+//! API errors: RFC 9457 problem details with stable codes, which applications can extend.
+
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::validation::FieldError;
+
+/// The media type of problem details.
+pub const PROBLEM_MEDIA_TYPE: &str = "application/problem+json";
+
+/// A set of error codes, defined with [`error_codes!`](crate::error_codes).
+pub trait ErrorCode: Copy {
+    /// The code's text, HTTP status and title.
+    fn definition(self) -> (&'static str, u16, &'static str);
+}
+
+/// Defines an enum of error codes from lines of the form `Variant = "code", STATUS, "Title";`.
+#[macro_export]
+macro_rules! error_codes {
+    ($(#[$meta:meta])* $visibility:vis enum $codes:ident {
+        $($(#[$doc:meta])* $name:ident = $text:literal, $status:literal, $title:literal;)*
+    }) => {
+        $(#[$meta])*
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, ::serde::Serialize, ::serde::Deserialize)]
+        $visibility enum $codes {
+            $(#[doc = concat!($title, ".")] $(#[$doc])* #[serde(rename = $text)] $name,)*
+        }
+
+        impl $crate::error::ErrorCode for $codes {
+            fn definition(self) -> (&'static str, u16, &'static str) {
+                match self { $(Self::$name => ($text, $status, $title),)* }
+            }
+        }
+
+        impl $codes {
+            /// Every code.
+            pub const ALL: &'static [Self] = &[$(Self::$name,)*];
+
+            /// The code with that text, if it belongs to this set.
+            pub fn parse(text: &str) -> Option<Self> {
+                Self::ALL.iter().copied().find(|code| code.as_str() == text)
+            }
+
+            /// The code's text.
+            pub fn as_str(self) -> &'static str {
+                $crate::error::ErrorCode::definition(self).0
+            }
+
+            /// The HTTP status.
+            pub fn status(self) -> u16 {
+                $crate::error::ErrorCode::definition(self).1
+            }
+
+            /// The summary, which is the same for every occurrence.
+            pub fn title(self) -> &'static str {
+                $crate::error::ErrorCode::definition(self).2
+            }
+        }
+
+        impl ::std::fmt::Display for $codes {
+            fn fmt(&self, f: &mut ::std::fmt::Formatter<'_>) -> ::std::fmt::Result {
+                f.write_str(self.as_str())
+            }
+        }
+
+        impl PartialEq<$codes> for String {
+            fn eq(&self, code: &$codes) -> bool {
+                self == code.as_str()
+            }
+        }
+    };
+}
+
+error_codes! {
+    /// The platform's error codes. A published code keeps its text and meaning.
+    pub enum Code {
+        RequestInvalid = "request.invalid", 400, "The request is not valid";
+        RequestIncomplete = "request.incomplete", 408, "The request was incomplete and was not executed";
+        RequestTooLarge = "request.too_large", 413, "The request is too large";
+        RouteUnknown = "route.unknown", 404, "The path does not exist";
+        MethodNotAllowed = "route.method_not_allowed", 405, "The method is not allowed";
+        RoutingKeyMissing = "routing.key_missing", 400, "The request has no routing key";
+        RoutingKeyInvalid = "routing.key_invalid", 422, "The routing key is not valid";
+        SlotUnowned = "routing.slot_unowned", 503, "No unit owns the routing key's slot";
+        UnitMoved = "unit.moved", 503, "The unit has moved; the request was not executed";
+        UnitUnavailable = "unit.unavailable", 503, "The unit is unavailable; the request was not executed";
+        Overloaded = "unit.overloaded", 503, "The server is overloaded; the request was not executed";
+        OutcomeUnknown = "outcome.unknown", 504, "The outcome is unknown; retry with the same Idempotency-Key";
+        IdempotencyKeyMissing = "idempotency.key_missing", 400, "The request needs an Idempotency-Key";
+        IdempotencyKeyReused = "idempotency.key_reused", 422, "The Idempotency-Key was used with another request";
+        IdempotencyInProgress = "idempotency.in_progress", 409, "A request with this Idempotency-Key is in progress";
+        Forbidden = "identity.forbidden", 403, "Permission denied";
+        TokenRequired = "token.required", 401, "An access token is required";
+        TokenInvalid = "token.invalid", 401, "The access token is not valid";
+        SessionRequired = "session.required", 401, "Sign in first";
+        /// Also returned for a disabled user.
+        InvalidCredentials = "session.invalid_credentials", 401, "Invalid user name or password";
+        CodeRequired = "session.code_required", 401, "A second-factor code is required";
+        CodeInvalid = "session.code_invalid", 401, "The second-factor code is not valid";
+        NotAdmitted = "session.not_admitted", 403, "The authenticated identity has no account on this platform";
+        ProviderUnavailable = "session.provider_unavailable", 503, "The identity provider is unavailable";
+        SessionLocked = "session.locked", 429, "Too many failed login attempts";
+        TooManyRequests = "session.too_many_requests", 429, "Too many requests; the request was not executed";
+        CsrfMissing = "session.csrf_missing", 403, "The CSRF token is missing or invalid";
+        PasswordExpired = "password.expired", 403, "The one-time password must be changed first";
+        PasswordWeak = "password.weak", 422, "The password is too weak";
+        NotFound = "resource.not_found", 404, "The resource does not exist";
+        AlreadyExists = "resource.already_exists", 409, "The resource already exists";
+        RevisionConflict = "resource.revision_conflict", 412, "The resource was modified concurrently";
+        NotLeader = "control.not_leader", 503, "This control server is not the leader; the request was not executed";
+        Compacted = "store.compacted", 410, "The revision has been compacted; restart the watch";
+        StoreUnavailable = "store.unavailable", 503, "The store is unavailable; the request was not executed";
+        MetricsUnavailable = "metrics.unavailable", 503, "Metrics and logs are unavailable";
+        Rejected = "operation.rejected", 409, "The operation was rejected by a safety rule";
+        Internal = "internal", 500, "Internal server error";
+    }
+}
+
+/// RFC 9457 problem details.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Problem {
+    /// Stable error code of the platform or of an application.
+    pub code: String,
+    /// URI reference of the problem type, which ends with the code.
+    #[serde(rename = "type")]
+    #[schema(value_type = String)]
+    pub kind: Box<str>,
+    /// Summary, the same for every occurrence of the code.
+    #[schema(value_type = String)]
+    pub title: Box<str>,
+    /// HTTP status.
+    pub status: u16,
+    /// What failed, and the remedy.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub detail: String,
+    /// Seconds to wait before a retry.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub retry_after: Option<u32>,
+    /// The individual errors of a failed validation.
+    #[serde(default, skip_serializing_if = "<[_]>::is_empty")]
+    #[schema(value_type = Vec<FieldError>)]
+    pub errors: Box<[FieldError]>,
+}
+
+impl Problem {
+    /// Creates a problem. `detail` states what failed and the remedy.
+    pub fn new(code: impl ErrorCode, detail: impl Into<String>) -> Self {
+        let (code, status, title) = code.definition();
+        Self {
+            code: code.to_owned(),
+            kind: format!("/problems/{code}").into(),
+            title: title.into(),
+            status,
+            detail: detail.into(),
+            retry_after: None,
+            errors: Box::default(),
+        }
+    }
+
+    /// Sets `retry_after`.
+    #[must_use]
+    pub fn with_retry_after(self, seconds: u32) -> Self {
+        Self { retry_after: Some(seconds), ..self }
+    }
+
+    /// The code, unless it is an application's.
+    pub fn platform_code(&self) -> Option<Code> {
+        Code::parse(&self.code)
+    }
+
+    /// Whether this attempt was certainly not executed and can be retried. An earlier attempt may have been.
+    pub fn is_not_executed(&self) -> bool {
+        use Code::{Overloaded, RequestIncomplete, SlotUnowned, UnitMoved, UnitUnavailable};
+        matches!(
+            self.platform_code(),
+            Some(UnitMoved | UnitUnavailable | Overloaded | SlotUnowned | RequestIncomplete)
+        )
+    }
+}
+
+impl From<Vec<FieldError>> for Problem {
+    fn from(errors: Vec<FieldError>) -> Self {
+        let detail = errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("; ");
+        Self { errors: errors.into(), ..Self::new(Code::RequestInvalid, detail) }
+    }
+}
+
+impl fmt::Display for Problem {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.code, self.title)?;
+        if self.detail.is_empty() { Ok(()) } else { write!(f, ": {}", self.detail) }
+    }
+}
+
+impl std::error::Error for Problem {}
+
+/// Formats an error and its causes on one line, omitting causes that the message already contains.
+pub fn chain(error: &dyn std::error::Error) -> String {
+    let mut text = error.to_string();
+    for cause in std::iter::successors(error.source(), |cause| cause.source()) {
+        let cause = cause.to_string();
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
+    text
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[test]
+    fn chain_lists_each_cause_once() {
+        #[derive(Debug)]
+        struct Link(&'static str, Option<Box<Link>>);
+        impl fmt::Display for Link {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                f.write_str(self.0)
+            }
+        }
+        impl std::error::Error for Link {
+            fn source(&self) -> Option<&(dyn std::error::Error + 'static)> {
+                self.1.as_deref().map(|cause| cause as &dyn std::error::Error)
+            }
+        }
+        let rejected = Link("connection refused", None);
+        let connect = Link("cannot connect: connection refused", Some(Box::new(rejected)));
+        let error = Link("cannot read the report", Some(Box::new(connect)));
+        assert_eq!(chain(&error), "cannot read the report: cannot connect: connection refused");
+    }
+
+    #[test]
+    fn codes_are_unique_error_statuses() {
+        let texts: BTreeSet<_> = Code::ALL.iter().map(|c| c.as_str()).collect();
+        assert_eq!(texts.len(), Code::ALL.len());
+        assert!(Code::ALL.iter().all(|c| (400..600).contains(&c.status())));
+    }
+
+    #[test]
+    fn problem_round_trips() {
+        #[derive(Clone, Copy)]
+        struct OutOfStock;
+        impl ErrorCode for OutOfStock {
+            fn definition(self) -> (&'static str, u16, &'static str) {
+                ("order.out_of_stock", 422, "The item is out of stock")
+            }
+        }
+        let problem = Problem::new(OutOfStock, "0 items left");
+        assert_eq!(problem.platform_code(), None);
+        let json = serde_json::to_value(&problem).unwrap();
+        assert_eq!(json["type"], "/problems/order.out_of_stock");
+        assert_eq!(json["code"], "order.out_of_stock");
+        assert_eq!(serde_json::from_value::<Problem>(json).unwrap(), problem);
+    }
+}

@@ -1,0 +1,85 @@
+//! Declaration of an application's hooks: the commands through which drills, loss reports and `dujiang up` use it.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::auth::{AppTokenRequest, TOKEN_TTL_S_MAX};
+
+/// Hook commands, each an executable and its arguments. They run on the operator's host and receive database credentials.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct HooksSpec {
+    /// Generates and journals load during a drill.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub workload: Vec<String>,
+    /// Verifies the application's data against the workload's journal.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub checker: Vec<String>,
+    /// Converts the rows of loss manifests into business records.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub loss_decoder: Vec<String>,
+    /// Sends a first request after `dujiang up`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub smoke_test: Vec<String>,
+    /// The access token that hooks receive.
+    pub token: TokenSpec,
+}
+
+impl HooksSpec {
+    /// Returns the validation errors, each starting with the field's name.
+    pub fn validate(&self) -> Vec<String> {
+        let mut errors = self.token.validate();
+        for (field, command) in [
+            ("workload", &self.workload),
+            ("checker", &self.checker),
+            ("loss_decoder", &self.loss_decoder),
+            ("smoke_test", &self.smoke_test),
+        ] {
+            if command.first().is_some_and(String::is_empty) {
+                errors.push(format!("{field}: the first element must name an executable"));
+            }
+        }
+        if !self.workload.is_empty() && self.checker.is_empty() {
+            errors.push("checker: is required to verify the workload".to_owned());
+        }
+        errors
+    }
+}
+
+/// Contents of an access token that the platform issues in order to call the application.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct TokenSpec {
+    /// Elements of the `scope` claim.
+    pub scopes: Vec<String>,
+    /// Additional claims.
+    pub claims: BTreeMap<String, String>,
+}
+
+impl TokenSpec {
+    /// A request for this token with the maximum lifetime.
+    pub fn request(&self, subject: &str) -> AppTokenRequest {
+        let Self { scopes, claims } = self.clone();
+        AppTokenRequest { subject: subject.to_owned(), scopes, claims, ttl_s: TOKEN_TTL_S_MAX }
+    }
+
+    pub(crate) fn validate(&self) -> Vec<String> {
+        Vec::from_iter(self.request("dujiang").validate().err().map(|error| format!("token.{error}")))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn validates_commands_and_token() {
+        let errors = |json| serde_json::from_str::<HooksSpec>(json).unwrap().validate().join("; ");
+        assert_eq!(errors(r#"{"workload": ["a"], "checker": ["b"]}"#), "");
+        assert!(errors(r#"{"workload": ["a"]}"#).starts_with("checker:"));
+        assert!(errors(r#"{"smoke_test": [""]}"#).starts_with("smoke_test:"));
+        assert!(errors(r#"{"token": {"claims": {"aud": "other"}}}"#).starts_with("token.claims:"));
+    }
+}

@@ -1,0 +1,71 @@
+//! Join tokens, with which a new host becomes a data center's agent.
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::DcId;
+use crate::protocol::Certificate;
+
+/// A join token, without its secret.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct JoinToken {
+    /// Identifier.
+    pub id: String,
+    /// The data center to join.
+    pub dc: DcId,
+    /// The user who created it.
+    pub created_by: String,
+    /// Creation time.
+    #[schema(value_type = String, format = DateTime)]
+    pub created_at: Timestamp,
+    /// Expiry time.
+    #[schema(value_type = String, format = DateTime)]
+    pub expires_at: Timestamp,
+    /// The operation that must be approved before the token works.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub pending_approval: Option<String>,
+    /// Set once the token is used.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub used: Option<TokenUse>,
+}
+
+/// The one use of a token.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TokenUse {
+    /// Time of use.
+    #[schema(value_type = String, format = DateTime)]
+    pub at: Timestamp,
+    /// SHA-256 of the signing request, which identifies a retry.
+    pub request: String,
+}
+
+/// Body of `POST /v1/tokens`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct JoinTokenRequest {
+    /// The data center to join.
+    pub dc: DcId,
+    /// Lifetime in seconds, at most seven days.
+    pub ttl_s: u32,
+    /// A PEM certificate signing request for the token's key, which never leaves the client.
+    pub request: String,
+}
+
+/// A new join token.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct JoinTokenResponse {
+    /// The stored token.
+    pub token: JoinToken,
+    /// The certificate for the token's key.
+    pub certificate: Certificate,
+    /// URLs of the control servers, for the agent's `--control` flag.
+    pub control: Vec<String>,
+}
+
+/// All stored join tokens.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct JoinTokenList {
+    /// Newest first.
+    pub items: Vec<JoinToken>,
+}

@@ -1,0 +1,235 @@
+//! The [`Kind`] trait: everything that the platform needs to know about a type of resource.
+
+use std::borrow::Cow;
+use std::collections::{BTreeMap, BTreeSet};
+
+use jiff::Timestamp;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use utoipa::openapi::schema::{ObjectBuilder, Type};
+use utoipa::openapi::{Ref, RefOr, Schema};
+use utoipa::{PartialSchema, ToSchema};
+
+use crate::access_class::AccessClass;
+use crate::ids::{AppId, DcId};
+use crate::resource::{API_VERSION, Document, ObjectMeta, Resource};
+use crate::validation::FieldErrors;
+
+/// A resource of kind `K`.
+pub type Object<K> = Resource<K, <K as Kind>::Status>;
+
+/// A type of resource, implemented by its spec. The spec must deny unknown fields, and its doc comment describes the kind.
+pub trait Kind: Serialize + DeserializeOwned + ToSchema + 'static {
+    /// The status that controllers write.
+    type Status: Serialize + DeserializeOwned + ToSchema;
+
+    /// The `kind` field, such as `DataCenter`.
+    const KIND: &'static str;
+    /// The URL path segment and store key prefix, such as `datacenters`.
+    const PLURAL: &'static str;
+    /// Table columns after the name: a heading and a JSON pointer (RFC 6901) into the document.
+    const COLUMNS: &'static [(&'static str, &'static str)];
+    /// Abbreviations for the CLI.
+    const SHORT_NAMES: &'static [&'static str] = &[];
+    /// Plurals of the kinds that validation reads, or that references and owners name. A write loads only these.
+    const RELATED: &'static [&'static str] = &[];
+    /// The built-in roles that can read and write it.
+    const ACCESS: AccessClass = AccessClass::Restricted;
+    /// Spec fields that only the holder of an operator certificate can change.
+    const PRIVILEGED_FIELDS: &'static [&'static str] = &[];
+    /// Whether clients can create and update it with `PUT`.
+    const WRITABLE: bool = true;
+    /// Whether a resource that cannot be decoded may be deleted, which skips [`Self::check_deletion`].
+    const DELETABLE_IF_CORRUPT: bool = false;
+
+    /// The status of a new resource.
+    fn initial_status(&self, now: Timestamp) -> Self::Status;
+
+    /// Applies the defaults and normalization that serde attributes cannot express.
+    fn set_defaults(&mut self) {}
+
+    /// Reports every error in `new`. `others` holds the resources of the [`Self::RELATED`] kinds, except `old`.
+    fn validate(
+        _new: &Object<Self>,
+        _old: Option<&Object<Self>>,
+        _others: &ResourceSet,
+        _errors: &mut FieldErrors,
+    ) {
+    }
+
+    /// The resources that this one depends on. They must exist, and cannot be deleted.
+    fn references(_resource: &Object<Self>) -> Vec<Reference> {
+        Vec::new()
+    }
+
+    /// Fails with the reason if the resource must not be deleted.
+    fn check_deletion(_resource: &Object<Self>) -> Result<(), String> {
+        Ok(())
+    }
+
+    /// The attributes for authorization, in addition to the labels.
+    fn scope(_resource: &Object<Self>) -> Scope {
+        Scope::default()
+    }
+
+    /// The store key of a resource, such as `units/unit-1`.
+    fn key(name: &str) -> String {
+        format!("{}/{name}", Self::PLURAL)
+    }
+}
+
+/// A dependency on another resource.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reference {
+    /// Path of the referring field.
+    pub field: &'static str,
+    /// The target's kind.
+    pub kind: &'static str,
+    /// The target's name.
+    pub name: String,
+}
+
+impl Reference {
+    /// A reference from `field` to a resource of kind `K`.
+    pub fn to<K: Kind>(field: &'static str, name: impl AsRef<str>) -> Self {
+        Self { field, kind: K::KIND, name: name.as_ref().to_owned() }
+    }
+}
+
+/// The attributes of a resource or request that authorization depends on.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Scope {
+    /// The affected data centers; empty for a global object.
+    pub data_centers: BTreeSet<DcId>,
+    /// The application from which the `tenant` label is inherited.
+    pub application: Option<AppId>,
+    /// Store key of a resource whose labels and scope also apply.
+    pub target: Option<String>,
+    /// The user who may withdraw the request.
+    pub requested_by: Option<String>,
+}
+
+impl<K: Kind> Resource<K, K::Status> {
+    /// Creates a resource that is not stored yet.
+    pub fn new(name: impl Into<String>, spec: K, status: K::Status) -> Self {
+        let metadata = ObjectMeta { name: name.into(), generation: 1, ..ObjectMeta::default() };
+        Self { api_version: API_VERSION.into(), kind: K::KIND.into(), metadata, spec, status }
+    }
+
+    /// The store key.
+    pub fn key(&self) -> String {
+        K::key(&self.metadata.name)
+    }
+
+    /// Erases the type.
+    pub fn to_document(&self) -> Document {
+        let (api_version, kind, metadata) = (API_VERSION.into(), K::KIND.into(), self.metadata.clone());
+        Resource { api_version, kind, metadata, spec: json!(self.spec), status: json!(self.status) }
+    }
+}
+
+impl Document {
+    /// Decodes the spec and status as kind `K`.
+    pub fn typed<K: Kind>(&self) -> serde_json::Result<Object<K>> {
+        let spec: K =
+            serde_path_to_error::deserialize(&self.spec).map_err(serde_path_to_error::Error::into_inner)?;
+        let status = serde::Deserialize::deserialize(&self.status)?;
+        Ok(Resource { metadata: self.metadata.clone(), ..Resource::new("", spec, status) })
+    }
+}
+
+impl<K: Kind> PartialSchema for Resource<K, K::Status> {
+    fn schema() -> RefOr<Schema> {
+        let mut object = ObjectBuilder::new();
+        for (field, value) in [("apiVersion", API_VERSION), ("kind", K::KIND)] {
+            let constant = ObjectBuilder::new().schema_type(Type::String).enum_values(Some([value]));
+            object = object.property(field, constant).required(field);
+        }
+        for (field, name) in
+            [("metadata", ObjectMeta::name()), ("spec", K::name()), ("status", K::Status::name())]
+        {
+            object = object.property(field, Ref::from_schema_name(name)).required(field);
+        }
+        object.into()
+    }
+}
+
+impl<K: Kind> ToSchema for Resource<K, K::Status> {
+    fn name() -> Cow<'static, str> {
+        K::KIND.into()
+    }
+
+    fn schemas(schemas: &mut Schemas) {
+        collect_schemas::<ObjectMeta>(schemas);
+        collect_schemas::<K>(schemas);
+        collect_schemas::<K::Status>(schemas);
+    }
+}
+
+/// OpenAPI schemas by name.
+pub type Schemas = Vec<(String, RefOr<Schema>)>;
+
+/// Appends the schema of `T` and those that it refers to.
+pub fn collect_schemas<T: ToSchema>(schemas: &mut Schemas) {
+    schemas.push((T::name().into(), T::schema()));
+    T::schemas(schemas);
+}
+
+/// The resources against which a write is validated.
+#[derive(Debug, Clone, Default)]
+pub struct ResourceSet(BTreeMap<String, BTreeMap<String, Document>>);
+
+impl ResourceSet {
+    /// Adds or replaces a resource.
+    pub fn insert(&mut self, document: Document) {
+        self.0.entry(document.kind.to_string()).or_default().insert(document.name().to_owned(), document);
+    }
+
+    /// Removes a resource.
+    pub fn remove(&mut self, kind: &str, name: &str) -> Option<Document> {
+        self.0.get_mut(kind)?.remove(name)
+    }
+
+    /// A resource by kind, such as `Unit`, and name.
+    pub fn document(&self, kind: &str, name: &str) -> Option<&Document> {
+        self.0.get(kind)?.get(name)
+    }
+
+    /// The resources of a kind, ordered by name.
+    pub fn documents<'a>(&'a self, kind: &str) -> impl Iterator<Item = &'a Document> + use<'a> {
+        self.0.get(kind).into_iter().flat_map(BTreeMap::values)
+    }
+
+    /// A resource of kind `K`, unless it is missing or corrupt.
+    pub fn get<K: Kind>(&self, name: &str) -> Option<Object<K>> {
+        self.document(K::KIND, name)?.typed().ok()
+    }
+
+    /// The resources of kind `K`, except corrupt ones.
+    pub fn list<K: Kind>(&self) -> Vec<Object<K>> {
+        self.documents(K::KIND).filter_map(|document| document.typed().ok()).collect()
+    }
+}
+
+impl FromIterator<Document> for ResourceSet {
+    fn from_iter<I: IntoIterator<Item = Document>>(documents: I) -> Self {
+        let mut set = Self::default();
+        for document in documents {
+            set.insert(document);
+        }
+        set
+    }
+}
+
+/// A self-contained JSON Schema (draft 2020-12) for `name`, which is one of the schemas that `collect` appends.
+pub fn json_schema(name: &str, collect: fn(&mut Schemas)) -> serde_json::Value {
+    let mut schemas = Schemas::new();
+    collect(&mut schemas);
+    let mut schemas = BTreeMap::from_iter(schemas);
+    let mut root = json!(schemas.remove(name));
+    root["$schema"] = json!("https://json-schema.org/draft/2020-12/schema");
+    root["$defs"] = json!(schemas);
+    let text = root.to_string().replace("#/components/schemas/", "#/$defs/");
+    serde_json::from_str(&text).expect("replacing text within strings keeps the JSON valid")
+}

@@ -1,0 +1,178 @@
+//! The `Application` kind: validation of its command, ports, routes and DNS names.
+
+use jiff::Timestamp;
+
+use crate::app_report::ReportsSpec;
+use crate::auth::AuthSpec;
+use crate::dns::DnsSpec;
+use crate::hooks::HooksSpec;
+use crate::platform::{Application, ApplicationSpec, DataCenterSpec, Empty, KeyForm, KeySource, RouteRule};
+use crate::telemetry::Slo;
+use crate::unit::UnitSpec;
+use crate::validation::{join, suggestion};
+use crate::{AccessClass, FieldErrors, Kind, Reference, ResourceSet};
+
+/// Instances per data center: enough for one host, and bounds the routing table.
+const INSTANCES_MAX: u64 = 64;
+/// Bounds the gateway's work per request.
+const ROUTES_MAX: usize = 64;
+/// An application's name is also that of its database, role and process. PostgreSQL and the platform use these.
+const RESERVED_NAMES: &str = "agent all control dujiang gateway guard none postgres prometheus public replication \
+    samegroup samerole sameuser telemetry template0 template1";
+
+impl Kind for ApplicationSpec {
+    type Status = Empty;
+
+    const KIND: &'static str = "Application";
+    const PLURAL: &'static str = "applications";
+    const SHORT_NAMES: &'static [&'static str] = &["app", "apps"];
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Command", "/spec/command"),
+        ("Data centers", "/spec/data_centers"),
+        ("Instances", "/spec/instances"),
+        ("Port", "/spec/port"),
+    ];
+    const RELATED: &'static [&'static str] = &[DataCenterSpec::PLURAL, Self::PLURAL, UnitSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::Workload;
+    // These run code as the platform's user, who can read the CA key, or determine which tokens are issued and accepted.
+    const PRIVILEGED_FIELDS: &'static [&'static str] =
+        &["command", "args", "env", "auth", "hooks", "reports"];
+    const DELETABLE_IF_CORRUPT: bool = true;
+
+    fn initial_status(&self, _now: Timestamp) -> Empty {
+        Empty {}
+    }
+
+    fn validate(
+        new: &Application,
+        _old: Option<&Application>,
+        others: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
+        let (name, spec) = (new.name(), &new.spec);
+        if RESERVED_NAMES.split(' ').any(|reserved| reserved == name) {
+            errors.add("metadata.name", format!("`{name}` is a reserved name; use for example `{name}-app`"));
+        }
+        validate_command(spec, errors);
+        validate_routes(&spec.routes, errors);
+        errors.nested("spec.auth", spec.auth.iter().flat_map(AuthSpec::validate));
+        errors.nested("spec.hooks", spec.hooks.iter().flat_map(HooksSpec::validate));
+        errors.nested("spec.reports", spec.reports.iter().flat_map(ReportsSpec::validate));
+        if let Some(dns) = &spec.dns {
+            validate_dns(dns, others, errors);
+        }
+        if !Slo::THRESHOLDS_MS.contains(&spec.slo.threshold_ms) {
+            let message = format!(
+                "{} is not a histogram bucket; use one of {}",
+                spec.slo.threshold_ms,
+                join(Slo::THRESHOLDS_MS)
+            );
+            errors.add("spec.slo.threshold_ms", message);
+        }
+        errors.require(!spec.data_centers.is_empty(), "spec.data_centers", "must not be empty");
+        errors.range("spec.instances", spec.instances, 1..=INSTANCES_MAX);
+        errors.range("spec.port", spec.port, 1024..=u64::from(u16::MAX - spec.instances));
+        let end = |spec: &Self| spec.port.saturating_add(spec.instances);
+        for other in others.list::<Self>() {
+            let overlaps = spec.port < end(&other.spec) && other.spec.port < end(spec);
+            if overlaps && !other.spec.data_centers.is_disjoint(&spec.data_centers) {
+                errors.add(
+                    "spec.port",
+                    format!("the instance ports from {} overlap those of {}", spec.port, other.name()),
+                );
+            }
+        }
+        for unit in others.list::<UnitSpec>().iter().filter(|unit| unit.spec.application.as_str() == name) {
+            let missing = join(unit.spec.replicas.difference(&spec.data_centers));
+            let message =
+                format!("{} has replicas in {missing}, so the application must run there", unit.name());
+            errors.require(missing.is_empty(), "spec.data_centers", message);
+        }
+    }
+
+    fn references(resource: &Application) -> Vec<Reference> {
+        let weighted = resource.spec.dns.iter().flat_map(|dns| dns.weights.keys());
+        let to = |field| move |dc| Reference::to::<DataCenterSpec>(field, dc);
+        resource
+            .spec
+            .data_centers
+            .iter()
+            .map(to("spec.data_centers"))
+            .chain(weighted.map(to("spec.dns.weights")))
+            .collect()
+    }
+}
+
+fn validate_command(spec: &ApplicationSpec, errors: &mut FieldErrors) {
+    errors.require(!spec.command.is_empty(), "spec.command", "must not be empty");
+    let mut words = spec.args.iter().chain(spec.env.keys()).chain(spec.env.values()).chain([&spec.command]);
+    errors.require(
+        words.all(|word| !word.contains('\0')),
+        "spec",
+        "command, args and env must not contain NUL",
+    );
+    for name in spec.env.keys() {
+        let field = format!("spec.env.{name}");
+        errors.require(
+            !name.is_empty() && !name.contains('='),
+            &field,
+            "a name must not be empty or contain '='",
+        );
+        errors.require(
+            !name.starts_with("DUJIANG_"),
+            &field,
+            "the prefix `DUJIANG_` is reserved for the platform",
+        );
+    }
+}
+
+fn validate_routes(routes: &[RouteRule], errors: &mut FieldErrors) {
+    errors.length("spec.routes", routes.len(), 0..=ROUTES_MAX);
+    for (index, RouteRule { prefix, key }) in routes.iter().enumerate().take(ROUTES_MAX) {
+        let field = |name| format!("spec.routes[{index}].{name}");
+        if !prefix.starts_with('/') {
+            errors.add(&field("prefix"), format!("{prefix:?} must start with '/'"));
+        } else if let Some(earlier) = routes[..index].iter().find(|rule| prefix.starts_with(&rule.prefix)) {
+            let message = format!(
+                "`{prefix}` is unreachable because `{}` matches first; put the longer prefix first",
+                earlier.prefix
+            );
+            errors.add(&field("prefix"), message);
+        }
+        if let KeySource::Header { name, .. } = key
+            && (name.is_empty() || !name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-')))
+        {
+            errors.add(&field("key.name"), format!("{name:?} is not a header name of a-z, 0-9 and '-'"));
+        }
+        if let KeySource::Header { form, .. } | KeySource::Segment { form } = key
+            && let KeyForm::Numeric { length, .. } = form
+        {
+            errors.range(&field("key.form.numeric.length"), *length, 6..=255);
+        }
+    }
+}
+
+fn validate_dns(dns: &DnsSpec, others: &ResourceSet, errors: &mut FieldErrors) {
+    errors.nested("spec.dns", dns.validate());
+    for other in others.list::<ApplicationSpec>().iter().filter(|other| other.spec.dns.is_some()) {
+        errors.add(
+            "spec.dns",
+            format!("only one application can have DNS names, and {} has them", other.name()),
+        );
+    }
+    let data_centers = others.list::<DataCenterSpec>();
+    let regions: Vec<&str> = data_centers.iter().map(|dc| dc.spec.region.as_str()).collect();
+    for region in dns.regions.keys().filter(|region| !regions.contains(&region.as_str())) {
+        let hint = suggestion(region.as_str(), regions.iter().copied());
+        errors
+            .add(&format!("spec.dns.regions.{region}"), format!("region {region} has no data center{hint}"));
+    }
+    let (field, port) = ("spec.dns.port", dns.port);
+    errors.check(field, DataCenterSpec::check_port(port, 0));
+    if let Some(dc) = data_centers.iter().find(|dc| dc.spec.gateway.port == port) {
+        errors.add(field, format!("{port} is used by the gateway of {}", dc.name()));
+    }
+    if let Some(unit) = others.list::<UnitSpec>().iter().find(|unit| unit.spec.port == port) {
+        errors.add(field, format!("{port} is used by the database of {}", unit.name()));
+    }
+}

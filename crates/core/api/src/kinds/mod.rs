@@ -1,0 +1,180 @@
+//! The built-in resource kinds: one module and one registration each.
+
+mod application;
+mod datacenter;
+mod unit;
+
+use crate::registry::Registry;
+
+/// All built-in kinds. Register a kind after those that it refers to.
+pub fn registry() -> Registry {
+    let mut registry = Registry::default();
+    registry.register::<crate::platform::DataCenterSpec>();
+    registry.register::<crate::platform::ApplicationSpec>();
+    registry.register::<crate::unit::UnitSpec>();
+    registry.register::<crate::operation::OperationSpec>();
+    registry
+}
+
+#[cfg(test)]
+mod tests {
+    use jiff::Timestamp;
+    use serde_json::{Value, json};
+
+    use super::registry;
+    use crate::ResourceSet;
+
+    /// Applies a valid spec with some fields replaced, and returns the errors.
+    fn apply(set: &mut ResourceSet, kind: &str, name: &str, changes: &Value) -> Vec<String> {
+        let mut spec = match kind {
+            "DataCenter" => {
+                json!({"region": "r", "network": "127.0.11.0/24", "gateway": {"port": 8080, "threads": 1}})
+            }
+            "Application" => {
+                json!({"command": "shop", "data_centers": ["a", "b", "c"], "instances": 2, "port": 9000, "routes": []})
+            }
+            _ => {
+                json!({"application": "shop", "home": "a", "replicas": ["a", "b", "c"], "slots": ["0-99"], "durability": "synchronous", "port": 5401})
+            }
+        };
+        if name == "unit-2" {
+            (spec["slots"], spec["port"]) = (json!(["100-199"]), json!(5402));
+        }
+        spec.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+        let input = json!({"kind": kind, "metadata": {"name": name}, "spec": spec});
+        let errors = registry().apply(set, &input, Timestamp::UNIX_EPOCH).err();
+        errors.iter().flatten().map(ToString::to_string).collect()
+    }
+
+    fn platform() -> ResourceSet {
+        let mut set = ResourceSet::default();
+        for (kind, name, changes) in [
+            ("DataCenter", "a", json!({})),
+            ("DataCenter", "b", json!({"network": "127.0.12.0/24"})),
+            ("DataCenter", "c", json!({"network": "127.0.13.0/24"})),
+            ("Application", "shop", json!({})),
+            ("Application", "mail", json!({"port": 9200})),
+            ("Unit", "unit-1", json!({})),
+        ] {
+            assert_eq!(apply(&mut set, kind, name, &changes), [""; 0]);
+        }
+        set
+    }
+
+    /// Each case is `[changes, PREFIX...]`, with one prefix per expected error.
+    #[track_caller]
+    fn check(set: &ResourceSet, kind: &str, name: &str, cases: &Value) {
+        for case in cases.as_array().unwrap() {
+            let (changes, expected) = case.as_array().unwrap().split_first().unwrap();
+            let errors = apply(&mut set.clone(), kind, name, changes);
+            assert_eq!(errors.len(), expected.len(), "{changes}: {errors:?}");
+            for (error, prefix) in errors.iter().zip(expected) {
+                assert!(error.starts_with(prefix.as_str().unwrap()), "{changes}: {error}");
+            }
+        }
+    }
+
+    #[test]
+    fn validates_new_unit() {
+        let cases = json!([
+            [{}],
+            [{"application": "mail", "slots": ["0-99"]}],
+            [{"home": "x"}, "spec.home"],
+            [{"port": 5401}, "spec.port"],
+            [{"port": 80}, "spec.port"],
+            [{"port": 7100}, "spec.port"],
+            [{"port": 8080}, "spec.port: 8080 is used by the gateway of a, b, c"],
+            [{"buffers_mb": 1}, "spec.buffers_mb"],
+            [{"slots": ["50-150"]}, "spec.slots[0]"],
+            [{"slots": ["100-199", "199-200"]}, "spec.slots[1]"],
+            [{"slots": []}, "spec.slots"],
+            [{"application": "shap"}, "spec.application: Application shap does not exist; did you mean `shop`?"],
+            [{"replicas": ["a"]}, "spec.replicas"],
+            [{"replicas": ["a", "x"]}, "spec.replicas: DataCenter x", "spec.replicas: shop does not run"],
+            [{"failovr": "strict"}, "spec.failovr: unknown field"],
+        ]);
+        check(&platform(), "Unit", "unit-2", &cases);
+    }
+
+    #[test]
+    fn validates_unit_update() {
+        let cases = json!([
+            [{}],
+            [{"slots": ["0-50", "51-120"]}],
+            [{"home": "b"}, "spec.home"],
+            [{"port": 5403}, "spec.port"],
+            [{"application": "mail"}, "spec.application"],
+            [{"slots": ["0-98"]}, "spec.slots"],
+            [{"replicas": ["b", "c"]}, "spec.home", "spec.replicas"],
+        ]);
+        check(&platform(), "Unit", "unit-1", &cases);
+    }
+
+    #[test]
+    fn protects_replicas_that_commits_depend_on() {
+        let remove_c = json!({"replicas": ["a", "b"]});
+        for (phase, sync_set, case) in [
+            ("serving", json!(["b", "c"]), json!([remove_c])),
+            ("serving", json!(["c"]), json!([remove_c, "spec.replicas: no member of the sync set"])),
+            ("electing", json!(["b", "c"]), json!([remove_c, "spec.replicas: the unit is electing"])),
+        ] {
+            let mut set = platform();
+            let mut unit = set.remove("Unit", "unit-1").unwrap();
+            unit.status["phase"]["name"] = json!(phase);
+            unit.status["claims"][0]["set"]["members"] = sync_set;
+            set.insert(unit);
+            check(&set, "Unit", "unit-1", &json!([case]));
+        }
+    }
+
+    #[test]
+    fn validates_data_center() {
+        check(&platform(), "DataCenter", "d", &json!([[{}, "spec.network: 127.0.11.0/24 overlaps"]]));
+        let cases = json!([
+            [{}],
+            [{"gateway": {"port": 7200, "threads": 1}}, "spec.gateway.port"],
+            [{"gateway": {"port": 5401, "threads": 1}}, "spec.gateway.port"],
+            [{"gateway": {"port": 8080, "threads": 0}}, "spec.gateway.threads"],
+            [{"network": "127.0.14.0/24"}, "spec.network: cannot change"],
+            [{"telemetry": {"logs": {"loki": "ftp://x"}}}, "spec.telemetry.logs.loki"],
+            [{"telemetry": {"alerts": {"critical": "mailto:a@b"}}}, "spec.telemetry.alerts.critical"],
+        ]);
+        check(&platform(), "DataCenter", "a", &cases);
+    }
+
+    #[test]
+    fn validates_application() {
+        let route = |prefix| json!({"prefix": prefix, "key": {"in": "none"}});
+        let cases = json!([
+            [{}],
+            [{"data_centers": ["a", "b"]}, "spec.data_centers"],
+            [{"routes": [route("v1")]}, "spec.routes[0].prefix"],
+            [{"routes": [route("/"), route("/v1")]}, "spec.routes[1].prefix"],
+            [{"instances": 0}, "spec.instances"],
+            [{"env": {"A=B": ""}}, "spec.env"],
+            [{"env": {"DUJIANG_DC": ""}}, "spec.env"],
+            [{"slo": {"threshold_ms": 7}}, "spec.slo.threshold_ms"],
+            [{"dns": {"zone": "example", "names": ["www"], "weights": {"x": 1}}}, "spec.dns.weights"],
+        ]);
+        check(&platform(), "Application", "shop", &cases);
+        let ports = json!([[{}, "spec.port"], [{"port": 9001}, "spec.port"], [{"port": 9002}], [{"port": 65535}, "spec.port"]]);
+        check(&platform(), "Application", "cards", &ports);
+        check(&platform(), "Application", "postgres", &json!([[{"port": 9100}, "metadata.name"]]));
+    }
+
+    #[test]
+    fn kinds_are_well_formed() {
+        let registry = registry();
+        for kind in registry.iter() {
+            let (name, schema) = (&kind.info.kind, kind.json_schema());
+            let spec = schema.pointer(&schema["properties"]["spec"]["$ref"].as_str().unwrap()[1..]).unwrap();
+            assert_eq!(spec["additionalProperties"], false, "{name} must deny unknown fields");
+            assert!(
+                kind.privileged_fields.iter().all(|field| spec["properties"].get(field).is_some()),
+                "{name}"
+            );
+            assert!(kind.related.iter().all(|plural| registry.get(plural).is_some()), "{name}");
+            assert!(!kind.info.description.is_empty(), "{name}");
+        }
+    }
+}

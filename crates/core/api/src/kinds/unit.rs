@@ -1,0 +1,199 @@
+//! The `Unit` kind: its initial status, and validation of its replicas, slots and port.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+
+use crate::platform::{ApplicationSpec, DataCenterSpec};
+use crate::unit::{BUFFERS_MB_MIN, Claim, Durability, Phase, SyncSet, Unit, UnitSpec, UnitStatus};
+use crate::validation::{join, suggestion};
+use crate::{AccessClass, DcId, Epoch, FieldErrors, Kind, Reference, ResourceSet, Scope, Slot, SlotRange};
+
+/// Each replica costs the primary a WAL sender and a base backup.
+const REPLICAS_MAX: usize = 8;
+/// Bounds the gateway's work per request.
+const SLOT_RANGES_MAX: usize = 256;
+
+impl Kind for UnitSpec {
+    type Status = UnitStatus;
+
+    const KIND: &'static str = "Unit";
+    const PLURAL: &'static str = "units";
+    const SHORT_NAMES: &'static [&'static str] = &["u"];
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Application", "/spec/application"),
+        ("Home", "/status/home"),
+        ("Epoch", "/status/epoch"),
+        ("Phase", "/status/phase/name"),
+        ("Durability", "/spec/durability"),
+        ("Slots", "/spec/slots"),
+    ];
+    const RELATED: &'static [&'static str] = &[DataCenterSpec::PLURAL, ApplicationSpec::PLURAL, Self::PLURAL];
+    const ACCESS: AccessClass = AccessClass::Platform;
+
+    fn initial_status(&self, now: Timestamp) -> UnitStatus {
+        let required_acks = u8::from(self.durability == Durability::Synchronous);
+        let set = SyncSet { members: BTreeSet::new(), required_acks };
+        UnitStatus {
+            epoch: Epoch(1),
+            home: self.home.clone(),
+            phase: Phase::Initializing,
+            claims: vec![Claim { epoch: Epoch(1), primary: self.home.clone(), set }],
+            unproven_epoch: None,
+            rebuild: None,
+            operation: None,
+            forced: None,
+            last_failover: None,
+            reason: "the unit was created".to_owned(),
+            since: now,
+            conditions: Vec::new(),
+            unverified: Vec::new(),
+        }
+    }
+
+    fn validate(new: &Unit, old: Option<&Unit>, others: &ResourceSet, errors: &mut FieldErrors) {
+        let (spec, units) = (&new.spec, others.list::<Self>());
+        validate_replicas(spec, others, errors);
+        validate_slots(spec, &units, errors);
+        validate_port(spec, &units, others, errors);
+        errors.range("spec.buffers_mb", spec.buffers_mb, BUFFERS_MB_MIN.into()..=u16::MAX.into());
+        if let Some(old) = old {
+            validate_update(old, spec, errors);
+        }
+    }
+
+    fn references(unit: &Unit) -> Vec<Reference> {
+        let replicas =
+            unit.spec.replicas.iter().map(|dc| Reference::to::<DataCenterSpec>("spec.replicas", dc));
+        replicas
+            .chain([Reference::to::<ApplicationSpec>("spec.application", &unit.spec.application)])
+            .collect()
+    }
+
+    fn check_deletion(unit: &Unit) -> Result<(), String> {
+        // Gateways forward nothing to an initializing unit, and no transition leads back to that phase.
+        if unit.status.phase == Phase::Initializing {
+            return Ok(());
+        }
+        Err(format!(
+            "{} cannot be deleted: it holds the data of slots {}, and a slot changes owner only together \
+             with its data; to vacate a data center, move the unit and change spec.home and spec.replicas",
+            unit.name(),
+            join(&unit.spec.slots)
+        ))
+    }
+
+    fn scope(unit: &Unit) -> Scope {
+        let application = Some(unit.spec.application.clone());
+        Scope { data_centers: [unit.status.home.clone()].into(), application, ..Scope::default() }
+    }
+}
+
+fn validate_replicas(spec: &UnitSpec, others: &ResourceSet, errors: &mut FieldErrors) {
+    let UnitSpec { application, home, replicas, .. } = spec;
+    errors.length("spec.replicas", replicas.len(), 1..=REPLICAS_MAX);
+    if !replicas.contains(home) {
+        let hint = suggestion(home.as_str(), replicas.iter().map(DcId::as_str));
+        errors.add("spec.home", format!("{home} is not one of the replicas ({}){hint}", join(replicas)));
+    }
+    if spec.durability == Durability::Synchronous && replicas.len() == 1 {
+        errors.add(
+            "spec.replicas",
+            "synchronous durability needs at least 2 replicas; add one or use `asynchronous`",
+        );
+    }
+    if let Some(resource) = others.get::<ApplicationSpec>(application.as_str()) {
+        let missing = join(replicas.difference(&resource.spec.data_centers));
+        errors.require(
+            missing.is_empty(),
+            "spec.replicas",
+            format!("{application} does not run in {missing}"),
+        );
+    }
+}
+
+fn validate_slots(spec: &UnitSpec, units: &[Unit], errors: &mut FieldErrors) {
+    errors.length("spec.slots", spec.slots.len(), 1..=SLOT_RANGES_MAX);
+    let siblings = units.iter().filter(|unit| unit.spec.application == spec.application);
+    for (index, range) in spec.slots.iter().enumerate().take(SLOT_RANGES_MAX) {
+        let owners = siblings.clone().map(|unit| (unit.name(), &unit.spec.slots[..]));
+        for (owner, ranges) in owners.chain([("the same unit", &spec.slots[..index])]) {
+            if let Some(other) =
+                ranges.iter().find(|other| range.first <= other.last && other.first <= range.last)
+            {
+                errors.add(&format!("spec.slots[{index}]"), format!("{range} overlaps {other} of {owner}"));
+            }
+        }
+    }
+}
+
+fn validate_port(spec: &UnitSpec, units: &[Unit], others: &ResourceSet, errors: &mut FieldErrors) {
+    let (field, port) = ("spec.port", spec.port);
+    errors.check(field, DataCenterSpec::check_port(port, 1024));
+    let gateway_port = |dc: &DcId| others.get::<DataCenterSpec>(dc.as_str()).map(|dc| dc.spec.gateway.port);
+    let gateways = join(spec.replicas.iter().filter(|dc| gateway_port(dc) == Some(port)));
+    errors.require(gateways.is_empty(), field, format!("{port} is used by the gateway of {gateways}"));
+    for unit in
+        units.iter().filter(|unit| unit.spec.port == port && !unit.spec.replicas.is_disjoint(&spec.replicas))
+    {
+        errors.add(field, format!("{port} is used by the database of {}", unit.name()));
+    }
+    for application in
+        others.list::<ApplicationSpec>().iter().filter(|other| other.spec.dns_port() == Some(port))
+    {
+        errors.add(field, format!("{port} is the DNS port of {}", application.name()));
+    }
+}
+
+fn validate_update(unit: &Unit, new: &UnitSpec, errors: &mut FieldErrors) {
+    let (old, home) = (&unit.spec, &unit.status.home);
+    if old.application != new.application {
+        errors.add(
+            "spec.application",
+            format!("cannot change from {}, which owns the database", old.application),
+        );
+    }
+    if old.home != new.home && new.home != *home {
+        errors.add(
+            "spec.home",
+            format!("cannot change to {} while the unit is in {home}; move it first", new.home),
+        );
+    }
+    errors.require(
+        old.port == new.port,
+        "spec.port",
+        format!("cannot change from {} after creation", old.port),
+    );
+    if !new.replicas.contains(home) {
+        errors
+            .add("spec.replicas", format!("{home} is the unit's home; move it before removing that replica"));
+    }
+    let ranges = &new.slots[..new.slots.len().min(SLOT_RANGES_MAX)];
+    let is_kept = |slot| ranges.iter().any(|range| range.contains(slot));
+    let is_covered =
+        |range: &SlotRange| (range.first.get()..=range.last.get()).filter_map(Slot::new).all(is_kept);
+    if let Some(range) = old.slots.iter().find(|range| !is_covered(range)) {
+        errors.add("spec.slots", format!("no slot of {range} can be removed; its data would be unreachable"));
+    }
+    if !old.replicas.is_subset(&new.replicas) {
+        errors.check("spec.replicas", check_replica_removal(&unit.status, &new.replicas));
+    }
+}
+
+/// A replica may be removed only while the remaining ones provably hold every commit and can acknowledge new ones.
+fn check_replica_removal(status: &UnitStatus, remaining: &BTreeSet<DcId>) -> Result<(), String> {
+    let starved = status.claims.iter().map(|claim| &claim.set).find(|set| {
+        !set.members.is_subset(remaining)
+            && set.members.intersection(remaining).count() < usize::from(set.required_acks)
+    });
+    match (&status.phase, starved) {
+        (Phase::Initializing, _) | (Phase::Serving, None) => Ok(()),
+        (Phase::Serving, Some(set)) => Err(format!(
+            "no member of the sync set ({}) would remain; add the new replica first and wait until it has joined",
+            join(&set.members)
+        )),
+        (phase, _) => Err(format!(
+            "the unit is {phase}, so a replica may hold the only copy of a commit; remove it once the unit is serving"
+        )),
+    }
+}

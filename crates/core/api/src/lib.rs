@@ -1,0 +1,45 @@
+//! The platform's API: resource kinds with their validation, the messages between processes, and error codes.
+//!
+//! This crate is pure (no IO, clock or async runtime), so the server and its clients share one definition of each.
+
+pub mod access_class;
+pub mod app_report;
+pub mod auth;
+pub mod config;
+pub mod discovery;
+pub mod dns;
+pub mod drill;
+pub mod error;
+pub mod health;
+pub mod hooks;
+pub mod ids;
+pub mod join;
+pub mod kind;
+pub mod kinds;
+pub mod loss;
+mod network;
+pub mod operation;
+pub mod platform;
+pub mod position;
+pub mod protocol;
+pub mod rate_limit;
+pub mod readiness;
+pub mod registry;
+pub mod report;
+pub mod resource;
+pub mod rpo;
+pub mod selector;
+pub mod status;
+pub mod telemetry;
+pub mod unit;
+pub mod units_file;
+pub mod validation;
+
+pub use access_class::AccessClass;
+pub use error::{Code, ErrorCode, Problem};
+pub use ids::{AppId, DcId, Epoch, OperationId, PlatformId, RegionId, Revision, Slot, SlotRange, UnitId};
+pub use kind::{Kind, Object, Reference, ResourceSet, Scope};
+pub use position::{Lsn, Position};
+pub use registry::{DynKind, Registry};
+pub use resource::{Condition, ConditionStatus, Document, ObjectMeta, Resource};
+pub use validation::{FieldError, FieldErrors};

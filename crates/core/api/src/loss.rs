@@ -1,0 +1,59 @@
+//! Records from which data loss is reconstructed: the manifest of a diverged replica and the gateways' response journal.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::{DcId, Epoch, Lsn, Position, UnitId};
+
+/// Name of the manifest in a directory of diverged WAL.
+pub const LOSSES_FILE: &str = "losses.json";
+/// Name of the response journal in a gateway's directory.
+pub const RESPONSES_FILE: &str = "responses.jsonl";
+/// Extension of the rotated response journal.
+pub const ROTATED_EXTENSION: &str = "older.jsonl";
+/// Length of the ID prefix that the records of one bulk request share.
+pub const ID_PREFIX: usize = 32;
+
+/// Column values in PostgreSQL's text format, by column name. NULLs are omitted.
+pub type Row = BTreeMap<String, String>;
+
+/// What a replica committed after its WAL diverged from the new primary's. Written before the replica is rewound.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LossManifest {
+    /// The replica's unit.
+    pub unit: UnitId,
+    /// The replica's data center.
+    pub dc: DcId,
+    /// The last epoch in which the replica was primary, if any.
+    pub epoch: Option<Epoch>,
+    /// The point of divergence.
+    pub fork: Lsn,
+    /// End of the replica's WAL.
+    pub end: Position,
+    /// Transactions committed between `fork` and `end`.
+    pub transactions: u64,
+    /// The rows they wrote, for each table that the application lists in `dujiang_loss_columns`.
+    pub rows: BTreeMap<String, Vec<Row>>,
+    /// Why the manifest is incomplete, in which case the preserved WAL needs manual analysis.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub incomplete: Option<String>,
+}
+
+/// A line of a gateway's response journal: the response to a write with an idempotency key.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ResponseRecord {
+    /// Wall-clock time.
+    pub at: String,
+    /// The unit that the write was routed to.
+    pub unit: UnitId,
+    /// The unit's epoch in the routing table.
+    pub epoch: Epoch,
+    /// The idempotency key.
+    pub key: String,
+    /// HTTP status.
+    pub status: u16,
+    /// Comma-separated ID prefixes of the records that a bulk request wrote.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub written: Option<String>,
+}

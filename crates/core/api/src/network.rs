@@ -1,0 +1,86 @@
+//! IPv4 networks in CIDR notation: those of data centers, and address ranges of DNS clients.
+
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr};
+use std::str::FromStr;
+
+use ipnet::Ipv4Net;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+macro_rules! cidr_type {
+    ($(#[$doc:meta])* $name:ident, $min:literal..=$max:literal) => {
+        $(#[$doc])*
+        #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+        #[serde(try_from = "String", into = "String")]
+        #[schema(value_type = String, example = "10.1.0.0/16")]
+        pub struct $name(Ipv4Net);
+
+        impl FromStr for $name {
+            type Err = String;
+            fn from_str(text: &str) -> Result<Self, String> {
+                let is_valid = |net: &Ipv4Net| *net == net.trunc() && ($min..=$max).contains(&net.prefix_len());
+                text.parse().ok().filter(is_valid).map(Self).ok_or_else(|| {
+                    format!("{text:?} is not a network: use CIDR notation such as 10.1.0.0/16, prefix {} to {}", $min, $max)
+                })
+            }
+        }
+
+        impl fmt::Display for $name {
+            fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+                self.0.fmt(f)
+            }
+        }
+
+        impl TryFrom<String> for $name {
+            type Error = String;
+            fn try_from(text: String) -> Result<Self, String> {
+                text.parse()
+            }
+        }
+
+        impl From<$name> for String {
+            fn from(network: $name) -> String {
+                network.to_string()
+            }
+        }
+    };
+}
+
+cidr_type!(
+    /// The IPv4 network of a data center, with at least 256 addresses.
+    Network, 8..=24
+);
+cidr_type!(
+    /// A range of IPv4 client addresses.
+    AddressRange, 0..=32
+);
+
+impl Network {
+    /// The address with this host number; 1 is the first usable one.
+    pub fn host(self, number: u8) -> IpAddr {
+        Ipv4Addr::from(u32::from(self.0.addr()) + u32::from(number)).into()
+    }
+
+    /// Whether all addresses are loopback addresses.
+    pub fn is_loopback(self) -> bool {
+        self.0.addr().is_loopback()
+    }
+
+    /// Whether the networks share an address.
+    pub fn overlaps(self, other: Self) -> bool {
+        self.0.contains(&other.0) || other.0.contains(&self.0)
+    }
+}
+
+impl AddressRange {
+    /// Whether the range contains the address, which may be IPv4-mapped.
+    pub fn contains(self, address: IpAddr) -> bool {
+        matches!(address.to_canonical(), IpAddr::V4(address) if self.0.contains(&address))
+    }
+
+    /// The prefix length.
+    pub fn prefix(self) -> u8 {
+        self.0.prefix_len()
+    }
+}

@@ -1,0 +1,464 @@
+//! The `Operation` kind, which records one run of a workflow, and the parameters of the built-in workflows.
+
+use std::collections::BTreeSet;
+
+use jiff::Timestamp;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+use crate::access_class::AccessClass;
+use crate::ids::{DcId, Epoch, Revision, UnitId};
+use crate::kind::{Kind, Reference, Scope};
+use crate::platform::DataCenterSpec;
+use crate::resource::Resource;
+use crate::rpo::PotentialDataLoss;
+use crate::unit::UnitSpec;
+
+/// One run of a workflow.
+pub type Operation = Resource<OperationSpec, OperationStatus>;
+
+/// The typed parameters of a workflow.
+pub trait Params: Serialize + DeserializeOwned + ToSchema + Send + Sync + 'static {
+    /// The workflow's name, which is the operation's `spec.type`.
+    const TYPE: &'static str;
+
+    /// The object that the workflow acts on.
+    fn target(&self) -> Target;
+}
+
+/// The object of an operation. Requests and approvals are authorized against it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = OperationTarget)]
+pub struct Target {
+    /// The plural of its kind.
+    pub kind: String,
+    /// Its name.
+    pub name: String,
+    /// Another data center that the operation affects, such as the destination of a move.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub dc: Option<DcId>,
+}
+
+impl Target {
+    /// The object `name` of the kind with that plural.
+    pub fn new(kind: &str, name: &str) -> Self {
+        Self { kind: kind.to_owned(), name: name.to_owned(), dc: None }
+    }
+
+    fn unit(unit: &UnitId, dc: Option<&DcId>) -> Self {
+        Self { dc: dc.cloned(), ..Self::new(UnitSpec::PLURAL, unit.as_str()) }
+    }
+
+    /// The authorization scope of an operation on this target.
+    pub fn scope(&self) -> Scope {
+        let target = Some(format!("{}/{}", self.kind, self.name));
+        Scope { target, data_centers: self.dc.iter().cloned().collect(), ..Scope::default() }
+    }
+}
+
+/// A run of a workflow, such as a move, a failover or a drill.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct OperationSpec {
+    /// The workflow; `GET /v1/workflows` lists them.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// Parameters, in the workflow's schema.
+    #[schema(value_type = std::collections::BTreeMap<String, Value>)]
+    pub params: Value,
+    /// Set by the server from the parameters.
+    #[serde(default)]
+    pub target: Target,
+    /// Set by the server: the authenticated requester, or `controller`.
+    #[serde(default)]
+    pub requested_by: String,
+}
+
+impl OperationSpec {
+    /// A spec without a requester.
+    pub fn new<P: Params>(params: &P) -> Self {
+        let json = serde_json::to_value(params).expect("parameters serialize to JSON");
+        Self { kind: P::TYPE.to_owned(), params: json, target: params.target(), requested_by: String::new() }
+    }
+
+    /// Sets the requester.
+    #[must_use]
+    pub fn by(self, requester: &str) -> Self {
+        Self { requested_by: requester.to_owned(), ..self }
+    }
+
+    /// True if this is a run of `P`'s workflow.
+    pub fn is<P: Params>(&self) -> bool {
+        self.kind == P::TYPE
+    }
+
+    /// The parameters, or `None` for another workflow.
+    pub fn parse<P: Params>(&self) -> Option<P> {
+        self.is::<P>().then(|| P::deserialize(&self.params).ok())?
+    }
+
+    /// The `unit` parameter, if the workflow has one.
+    pub fn unit(&self) -> Option<UnitId> {
+        UnitId::new(self.params["unit"].as_str()?).ok()
+    }
+}
+
+impl Kind for OperationSpec {
+    type Status = OperationStatus;
+
+    const KIND: &'static str = "Operation";
+    const PLURAL: &'static str = "operations";
+    const SHORT_NAMES: &'static [&'static str] = &["op", "ops"];
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Type", "/spec/type"),
+        ("Target", "/spec/target/name"),
+        ("State", "/status/state"),
+        ("Step", "/status/step/name"),
+        ("Requester", "/spec/requested_by"),
+    ];
+    const RELATED: &'static [&'static str] = &[UnitSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::Platform;
+    const WRITABLE: bool = false;
+    const DELETABLE_IF_CORRUPT: bool = true;
+
+    fn initial_status(&self, _now: Timestamp) -> OperationStatus {
+        OperationStatus::default()
+    }
+
+    fn references(operation: &Operation) -> Vec<Reference> {
+        let unit = operation.spec.unit().filter(|_| !operation.status.state.is_finished());
+        unit.iter().map(|unit| Reference::to::<UnitSpec>("spec.params.unit", unit.as_str())).collect()
+    }
+
+    fn check_deletion(operation: &Operation) -> Result<(), String> {
+        if operation.status.state.is_finished() {
+            return Ok(());
+        }
+        Err(format!("{} is in progress; wait for it to finish or cancel it", operation.name()))
+    }
+
+    fn scope(operation: &Operation) -> Scope {
+        Scope { requested_by: Some(operation.spec.requested_by.clone()), ..operation.spec.target.scope() }
+    }
+}
+
+/// The lifecycle state of an operation.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum OperationState {
+    /// Awaiting four-eyes approval.
+    Awaiting,
+    /// Not started.
+    #[default]
+    Pending,
+    /// Running or undoing a step.
+    Running,
+    /// All steps completed.
+    Succeeded,
+    /// Failed, rejected, expired or cancelled; the last event gives the reason.
+    Failed,
+}
+
+impl OperationState {
+    /// True for the terminal states.
+    pub fn is_finished(self) -> bool {
+        matches!(self, Self::Succeeded | Self::Failed)
+    }
+}
+
+/// The persistent state from which an operation resumes.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct OperationStatus {
+    /// The lifecycle state.
+    pub state: OperationState,
+    /// The event log, oldest first.
+    pub events: Vec<OperationEvent>,
+    /// The required or granted approval, if the operation needs one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub approval: Option<Approval>,
+    /// The step being run or undone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub step: Option<CurrentStep>,
+    /// No further step runs until the operation is resumed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub paused: bool,
+    /// The cancellation or error that causes a rollback.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub abort: Option<String>,
+    /// Workflow-specific output.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub result: Option<Value>,
+}
+
+impl OperationStatus {
+    /// Appends an event with the epoch of the previous one.
+    pub fn log(&mut self, name: &str, reason: impl Into<String>, at: Timestamp) {
+        let epoch = self.events.last().map(|event| event.epoch).unwrap_or_default();
+        let (name, reason) = (name.to_owned(), reason.into());
+        self.events.push(OperationEvent { name, at, epoch, reason, rules: Vec::new() });
+    }
+
+    /// Sets the state. A finished operation has no current step and is not paused.
+    pub fn set_state(&mut self, state: OperationState) {
+        self.state = state;
+        if state.is_finished() {
+            (self.step, self.paused) = (None, false);
+        }
+    }
+
+    /// Logs an event and marks the operation as failed, without a rollback.
+    pub fn fail(&mut self, event: &str, reason: impl Into<String>, at: Timestamp) {
+        self.log(event, reason, at);
+        self.set_state(OperationState::Failed);
+    }
+}
+
+/// An operation's position in its workflow.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CurrentStep {
+    /// The step's name.
+    pub name: String,
+    /// Start of the step's timeout. Wall clock, because it must survive a change of leader.
+    #[schema(value_type = String, format = DateTime)]
+    pub since: Timestamp,
+    /// True from the point of no return on: the operation can no longer be paused or cancelled.
+    pub irreversible: bool,
+}
+
+/// A four-eyes approval.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Approval {
+    /// The data that the operation may lose, as known at the time of the request.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_loss: Option<PotentialDataLoss>,
+    /// The deadline for approving.
+    #[schema(value_type = String, format = DateTime)]
+    pub expires_at: Timestamp,
+    /// The approver, who is never the requester.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub by: Option<String>,
+}
+
+/// An operation, with a secret that is returned only once.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct OperationResponse {
+    /// The operation.
+    #[serde(flatten)]
+    pub operation: Operation,
+    /// One share of a user's one-time password. Requester and approver each get one, so neither can sign in as the user.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub password_share: Option<String>,
+}
+
+/// An entry of an operation's event log.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct OperationEvent {
+    /// `requested`, `approved`, `failed`, a unit's new phase, or a name chosen by the workflow.
+    pub name: String,
+    /// Wall-clock time.
+    #[schema(value_type = String, format = DateTime)]
+    pub at: Timestamp,
+    /// The unit's epoch, or 0 if the operation has no unit.
+    pub epoch: Epoch,
+    /// A one-sentence explanation.
+    pub reason: String,
+    /// Verdicts of the safety rules behind the event.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub rules: Vec<Verdict>,
+}
+
+/// The result of a safety rule.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Verdict {
+    /// The rule's name.
+    pub name: String,
+    /// Whether the rule holds; `None` if it was not evaluated.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub holds: Option<bool>,
+    /// True if the rule was evaluated and could be neither proven nor refuted; `holds` is then `None`.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unknown: bool,
+    /// The observation, or why the rule was not evaluated.
+    pub detail: String,
+}
+
+/// An entry of `GET /v1/workflows`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct WorkflowInfo {
+    /// The value for `spec.type`.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// True if `POST /v1/operations` accepts it.
+    pub requestable: bool,
+    /// The permission needed to request it.
+    pub action: Option<String>,
+    /// JSON Schema of `spec.params`.
+    pub schema: Value,
+    /// Its steps; empty if another process defines and runs them.
+    pub steps: Vec<StepInfo>,
+}
+
+/// A step of a workflow.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StepInfo {
+    /// Its name.
+    pub name: String,
+    /// Its timeout in seconds.
+    pub timeout_s: Option<u64>,
+    /// True for the point of no return.
+    pub irreversible: bool,
+}
+
+/// Defines parameter structs, each with its workflow's name and target.
+macro_rules! params {
+    ($($(#[$doc:meta])* $name:ident = $kind:literal, |$params:ident| $target:expr, $fields:tt)*) => {$(
+        $(#[$doc])*
+        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+        #[serde(deny_unknown_fields)]
+        pub struct $name $fields
+
+        impl Params for $name {
+            const TYPE: &'static str = $kind;
+
+            fn target(&self) -> Target {
+                let $params = self;
+                $target
+            }
+        }
+    )*};
+}
+
+params! {
+    /// Moves a unit's primary to another data center without losing a request.
+    Move = "move", |p| Target::unit(&p.unit, Some(&p.to)), {
+        /// The unit.
+        pub unit: UnitId,
+        /// Its new home.
+        pub to: DcId,
+    }
+    /// Replaces a lost primary. Only the controller starts it.
+    Failover = "failover", |p| Target::unit(&p.unit, None), {
+        /// The unit.
+        pub unit: UnitId,
+        /// Its former home.
+        pub from: DcId,
+    }
+    /// Promotes a replica that is not proven to hold every acknowledged commit. Requires approval.
+    ForcePromote = "force-promote", |p| Target::unit(&p.unit, Some(&p.to)), {
+        /// The unit.
+        pub unit: UnitId,
+        /// The replica's data center.
+        pub to: DcId,
+    }
+    /// Suspends synchronous replication until a standby returns. Requires approval.
+    SuspendSync = "suspend-sync", |p| Target::unit(&p.unit, None), {
+        /// The unit.
+        pub unit: UnitId,
+    }
+    /// Resets a unit's flap counter, which re-enables automatic failover.
+    AllowFailover = "allow-failover", |p| Target::unit(&p.unit, None), {
+        /// The unit.
+        pub unit: UnitId,
+    }
+    /// Instructs an agent to replace its standby by a copy of the primary. The replica's health shows the outcome.
+    RequestRebuild = "request-rebuild", |p| Target::unit(&p.unit, Some(&p.dc)), {
+        /// The unit.
+        pub unit: UnitId,
+        /// The standby's data center.
+        pub dc: DcId,
+    }
+    /// Stops directing new clients to a data center. Open connections are still served.
+    Drain = "drain", |p| Target::new(DataCenterSpec::PLURAL, p.dc.as_str()), {
+        /// The data center.
+        pub dc: DcId,
+    }
+    /// Directs clients to a drained data center again.
+    Undrain = "undrain", |p| Target::new(DataCenterSpec::PLURAL, p.dc.as_str()), {
+        /// The data center.
+        pub dc: DcId,
+    }
+    /// Restores the control store from a backup.
+    RestoreStore = "restore-store", |p| Target::new("store", &p.revision.to_string()), {
+        /// When the backup was taken.
+        #[schema(value_type = String, format = DateTime)]
+        pub taken_at: Timestamp,
+        /// The backup's revision.
+        pub revision: Revision,
+    }
+    /// Rebuilds the control store from its last surviving member. Requires approval.
+    RecoverStore = "recover-store", |p| Target::new("store", p.from.as_str()), {
+        /// That member's data center.
+        pub from: DcId,
+        /// The requester's justification.
+        pub reason: String,
+    }
+    /// Creates, updates, resets or deletes a user after approval.
+    ChangeUser = "change-user", |p| Target::new("users", &p.user), {
+        /// The user name.
+        pub user: String,
+        /// The change.
+        pub change: UserChange,
+    }
+    /// Deletes a resource after approval.
+    Delete = "delete", |p| Target::new(&p.kind, &p.object), {
+        /// The plural of its kind.
+        pub kind: String,
+        /// Its name.
+        pub object: String,
+    }
+    /// Activates a join token after approval.
+    Join = "join", |p| Target::new(DataCenterSpec::PLURAL, p.dc.as_str()), {
+        /// The data center that the host joins.
+        pub dc: DcId,
+        /// The token's id.
+        pub token: String,
+    }
+}
+
+/// The `status.result` of a drain or undrain.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DrainResult {
+    /// Seconds for which resolvers may cache an earlier DNS response; 0 without DNS.
+    pub ttl_s: u16,
+    /// All drained data centers.
+    pub drained: Vec<DcId>,
+    /// False if the data center was already in the requested state.
+    pub changed: bool,
+}
+
+/// A change to a user.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "to", rename_all = "kebab-case")]
+pub enum UserChange {
+    /// Creates or updates the user.
+    Set {
+        /// True if the user must not exist yet.
+        new: bool,
+        /// The display name.
+        display: String,
+        /// The roles.
+        roles: BTreeSet<String>,
+        /// Prevents signing in.
+        disabled: bool,
+        /// A service account, which has tokens and no password.
+        service: bool,
+        /// The user's access at the time of the request. The change is rejected if it has changed since.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        was: Option<UserAccess>,
+    },
+    /// Replaces all credentials by a one-time password.
+    Reset,
+    /// Deletes the user.
+    Delete,
+}
+
+/// A snapshot of a user's access.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct UserAccess {
+    /// The roles.
+    pub roles: BTreeSet<String>,
+    /// True if the user cannot sign in.
+    pub disabled: bool,
+}

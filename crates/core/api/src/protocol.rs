@@ -1,0 +1,185 @@
+//! Protocol between platform processes: HTTP headers, agent reports, leases, promises and certificate
+//! requests.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::readiness::{PreflightCheck, PreflightStatus};
+use crate::report::{GatewayReport, InstanceReport, ReplicaReport};
+use crate::rpo::{HostStats, ReplicaStats};
+use crate::{DcId, Epoch, Revision, UnitId};
+
+/// Header carrying the unit a request was routed to.
+pub const HEADER_UNIT: &str = "dujiang-unit";
+/// Header carrying the epoch a request was routed under.
+pub const HEADER_EPOCH: &str = "dujiang-epoch";
+/// Header a gateway adds when it forwards to another data center's gateway, which then never forwards again.
+pub const HEADER_HOP: &str = "dujiang-hop";
+/// Header that makes a write safe to retry.
+pub const HEADER_IDEMPOTENCY_KEY: &str = "idempotency-key";
+/// Response header that marks the replay of an earlier response with the same idempotency key.
+pub const HEADER_IDEMPOTENCY_REPLAYED: &str = "idempotency-replayed";
+
+/// Response header with the comma-separated ID prefixes ([`crate::loss::ID_PREFIX`] characters each) of the
+/// writes in a batch request. Gateways journal and remove it.
+pub const HEADER_WRITTEN: &str = "dujiang-written";
+
+/// Response header with the prefix under which an application stores the caller's idempotency keys: [`KEY_SCOPE_MARK`] and an
+/// identifier without spaces. Gateways record the [`scoped_key`] in their response journal and remove the header.
+pub const HEADER_KEY_SCOPE: &str = "dujiang-key-scope";
+/// First character of a key scope.
+pub const KEY_SCOPE_MARK: char = '~';
+
+/// The stored form of a caller's idempotency key. Client keys contain no spaces, so a client cannot forge a scope.
+pub fn scoped_key(scope: &str, key: &str) -> String {
+    [scope, key].join(" ")
+}
+
+/// The key that the client sent, given its stored form. A key without a scope is returned unchanged.
+pub fn client_key(stored: &str) -> &str {
+    stored.strip_prefix(KEY_SCOPE_MARK).and_then(|rest| rest.split_once(' ')).map_or(stored, |(_, key)| key)
+}
+
+/// Body of `POST /v1/agents/{dc}/report`: an agent's observed state and lease renewals.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AgentReport {
+    /// The agent's data center.
+    pub dc: DcId,
+    /// Random identifier that changes when the agent restarts.
+    pub session: String,
+    /// Sequence number within the session. Reordered reports are ignored.
+    pub sequence: u64,
+    /// Replicas by unit.
+    pub units: BTreeMap<UnitId, ReplicaReport>,
+    /// Instances of applications by name, and the gateway as `gateway`.
+    pub instances: BTreeMap<String, InstanceReport>,
+    /// Leases to renew, for primaries that passed a write probe.
+    pub renew: BTreeMap<UnitId, Epoch>,
+    /// Replica statistics by unit.
+    #[serde(default)]
+    pub replica_stats: BTreeMap<UnitId, ReplicaStats>,
+    /// Host statistics; `None` if unreadable.
+    #[serde(default)]
+    pub host: Option<HostStats>,
+    /// Versions of `postgresql` and `dujiang`, recorded in evidence.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub versions: BTreeMap<String, String>,
+    /// Status of the latest preflight check.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preflight: Option<PreflightStatus>,
+}
+
+/// Response to an [`AgentReport`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AgentReply {
+    /// Whether the responding server is the leader.
+    pub is_leader: bool,
+    /// Leases granted. Each counts from the moment the agent *sent* the report.
+    pub leases: BTreeMap<UnitId, Lease>,
+    /// Latest store revision, by which an agent detects a stale watch.
+    pub revision: Revision,
+    /// A preflight check to run.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub preflight: Option<PreflightCheck>,
+}
+
+/// Permission for a primary to acknowledge commits in an epoch.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Lease {
+    /// The primary's epoch.
+    pub epoch: Epoch,
+    /// Lifetime in milliseconds, from when the renewal was sent.
+    pub ttl_ms: u64,
+}
+
+/// Body of an agent's `POST /v1/promises`: requests that its replica is not promoted for a period.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PromiseRequest {
+    /// The unit.
+    pub unit: UnitId,
+    /// Epoch of the requesting primary.
+    pub epoch: Epoch,
+    /// Data center of the requesting primary.
+    pub dc: DcId,
+    /// Duration in milliseconds, from receipt of the request.
+    pub ttl_ms: u64,
+}
+
+/// Response to a [`PromiseRequest`].
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PromiseReply {
+    /// Whether the promise was granted.
+    pub granted: bool,
+    /// Reason for a denial.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub reason: String,
+}
+
+/// Body of `POST /v1/gateways/{dc}/report`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct GatewayReportRequest {
+    /// The gateway's observed state.
+    pub report: GatewayReport,
+}
+
+/// Body of `POST /v1/identities`: an agent requests certificates for itself and its processes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CertificatesRequest {
+    /// One per identity.
+    pub requests: Vec<CertificateRequest>,
+}
+
+/// A request for one certificate.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CertificateRequest {
+    /// The SPIFFE ID, e.g. `spiffe://demo/dc/chengdu-1/gateway`.
+    pub name: String,
+    /// A PEM certificate signing request. Only its public key is used.
+    pub request: String,
+}
+
+/// Response to a [`CertificatesRequest`], in the same order.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CertificatesReply {
+    /// One per request.
+    pub certificates: Vec<Certificate>,
+}
+
+/// Body of `POST /v1/join`: exchanges a join token for an agent certificate.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct JoinRequest {
+    /// A PEM certificate signing request. Only its public key is used.
+    pub request: String,
+}
+
+/// Response to a [`JoinRequest`]: the new agent's credentials.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct JoinReply {
+    /// The agent's certificate.
+    #[serde(flatten)]
+    pub certificate: Certificate,
+    /// The secret from which database passwords are derived.
+    pub secret: PlatformSecret,
+}
+
+/// The platform's secret as text. Debug output does not show it.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(transparent)]
+pub struct PlatformSecret(pub String);
+
+impl std::fmt::Debug for PlatformSecret {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("PlatformSecret")
+    }
+}
+
+/// A certificate with its issuer.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Certificate {
+    /// The certificate in PEM.
+    pub certificate: String,
+    /// The PEM certificate of the CA, for verifying peers.
+    pub ca_certificate: String,
+}

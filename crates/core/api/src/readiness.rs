@@ -1,0 +1,174 @@
+//! Failover readiness, and the preflight checks with which agents verify it.
+
+use std::fmt;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::{DcId, UnitId};
+
+/// Response of `GET /v1/readiness`: readiness according to the latest reports.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Readiness {
+    /// Time of the evaluation.
+    #[schema(value_type = String, format = DateTime)]
+    pub at: Timestamp,
+    /// By unit and data center.
+    pub candidates: Vec<FailoverReadiness>,
+}
+
+/// Whether a unit could fail over to a data center.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct FailoverReadiness {
+    /// The unit.
+    pub unit: UnitId,
+    /// The data center.
+    pub dc: DcId,
+    /// Whether the data center is the unit's current home.
+    pub home: bool,
+    /// Check results; empty for the home.
+    pub checks: Vec<Check>,
+}
+
+impl FailoverReadiness {
+    /// Whether every check passed.
+    pub fn is_ready(&self) -> bool {
+        self.checks.iter().all(|check| check.passed)
+    }
+}
+
+/// Result of one readiness check.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Check {
+    /// The checked aspect.
+    pub aspect: Aspect,
+    /// Whether the check passed.
+    pub passed: bool,
+    /// The observation, in one sentence.
+    pub detail: String,
+}
+
+/// An aspect of failover readiness.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum Aspect {
+    /// The unit is serving and has no operation in progress.
+    Unit,
+    /// The replica is streaming with low lag.
+    Replica,
+    /// The replica is in the sync set.
+    SyncSet,
+    /// Zero data loss is provable without the home.
+    NoDataLoss,
+    /// The data center's agent and gateway are reporting.
+    DataCenter,
+    /// Connections, CPU and disk space suffice.
+    Capacity,
+    /// Every required process presents a valid certificate.
+    Certificates,
+    /// A copy of the replica was promoted and accepted a write.
+    TestPromotion,
+}
+
+impl fmt::Display for Aspect {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+/// Body of `POST /v1/preflight-checks`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PreflightRequest {
+    /// The unit.
+    pub unit: UnitId,
+    /// The data center whose agent runs the check.
+    pub dc: DcId,
+    /// Whether to also promote a copy of the replica.
+    pub test_promotion: bool,
+}
+
+/// A preflight check, delivered to an agent in the response to its report.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PreflightCheck {
+    /// Identifier. An agent runs each check once.
+    pub id: String,
+    /// The unit.
+    pub unit: UnitId,
+    /// Whether to also promote a copy of the replica.
+    pub test_promotion: bool,
+}
+
+/// Status of a preflight check, as reported by the agent and returned by `GET /v1/preflight-checks/{id}`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PreflightStatus {
+    /// Identifier of the check.
+    pub id: String,
+    /// The unit.
+    pub unit: UnitId,
+    /// The current activity.
+    pub progress: String,
+    /// The results, once finished.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub findings: Option<Findings>,
+}
+
+/// Results of a preflight check.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Findings {
+    /// Certificates of the agent, gateway, database and application instances.
+    pub certificates: Vec<CertificateStatus>,
+    /// Outcome of the test promotion, if requested.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub test_promotion: Option<TestPromotion>,
+}
+
+/// The certificate that a process presented to the agent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CertificateStatus {
+    /// `agent`, `gateway`, `database`, or an instance name.
+    pub process: String,
+    /// Expiry time; `None` without a valid certificate.
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub not_after: Option<Timestamp>,
+    /// When renewal is due.
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub renew_at: Option<Timestamp>,
+    /// The connection or verification error.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+}
+
+/// Outcome of promoting a temporary copy of a replica.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "outcome", rename_all = "lowercase")]
+pub enum TestPromotion {
+    /// The copy was promoted.
+    Promoted(PromotionStats),
+    /// The test was not started or was cancelled, so it proves nothing.
+    Rejected {
+        /// The cause.
+        reason: String,
+    },
+    /// The promotion failed.
+    Failed {
+        /// The cause.
+        reason: String,
+    },
+}
+
+/// Measurements of a successful test promotion, by the agent's monotonic clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PromotionStats {
+    /// The resulting timeline, which a real failover would also use.
+    pub timeline: u32,
+    /// Size of the copy in bytes.
+    pub bytes: u64,
+    /// Duration of the copy.
+    pub copied_ms: u64,
+    /// Time until the copy was consistent and accepted connections. A real failover skips this.
+    pub started_ms: u64,
+    /// Time from the promotion request to the first commit in the new epoch.
+    pub promoted_ms: u64,
+}

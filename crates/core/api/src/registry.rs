@@ -1,0 +1,305 @@
+//! The registry of type-erased kinds, and the pure admission steps that the API server and the CLI share.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+use serde_json::{Value, json};
+
+use crate::access_class::AccessClass;
+use crate::discovery::{Column, Discovery, KindInfo};
+use crate::ids::check_name;
+use crate::kind::{Kind, Object, Reference, ResourceSet, Schemas, Scope, collect_schemas};
+use crate::resource::{API_VERSION, Document, ObjectMeta, Resource};
+use crate::validation::{FieldError, FieldErrors, decode, join, suggestion};
+
+/// Maximum number of labels, of owners and of finalizers.
+const METADATA_ITEMS_MAX: usize = 64;
+/// Maximum length in bytes of a label key, label value or finalizer.
+const METADATA_LEN_MAX: usize = 256;
+
+/// A document as a client writes it.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Input {
+    #[serde(rename = "apiVersion")]
+    api_version: Option<String>,
+    kind: Option<String>,
+    #[serde(default)]
+    metadata: ObjectMeta,
+    spec: Value,
+    #[serde(default, rename = "status")]
+    _status: IgnoredAny,
+}
+
+/// A [`Kind`] that operates on [`Document`]s, so that the code which uses it is compiled only once.
+#[derive(Debug, Clone)]
+pub struct DynKind {
+    /// Names and columns.
+    pub info: KindInfo,
+    /// See [`Kind::ACCESS`].
+    pub access: AccessClass,
+    /// See [`Kind::RELATED`].
+    pub related: &'static [&'static str],
+    /// See [`Kind::PRIVILEGED_FIELDS`].
+    pub privileged_fields: &'static [&'static str],
+    /// Appends the kind's OpenAPI schemas.
+    pub schemas: fn(&mut Schemas),
+    /// See [`Kind::scope`]. A corrupt resource is global.
+    pub scope: fn(&Document) -> Scope,
+    create: fn(&Value, Timestamp) -> Result<Document, FieldError>,
+    validate: fn(&Document, Option<&Document>, &ResourceSet, &mut FieldErrors) -> serde_json::Result<()>,
+    references: fn(&Document) -> Vec<Reference>,
+    check_deletion: fn(&Document) -> Result<(), String>,
+}
+
+impl DynKind {
+    fn of<K: Kind>() -> Self {
+        let column = |&(name, pointer): &(&str, &str)| Column { name: name.into(), pointer: pointer.into() };
+        Self {
+            info: KindInfo {
+                kind: K::KIND.to_owned(),
+                plural: K::PLURAL.to_owned(),
+                short_names: K::SHORT_NAMES.iter().map(ToString::to_string).collect(),
+                description: json!(K::schema())["description"].as_str().unwrap_or_default().to_owned(),
+                writable: K::WRITABLE,
+                columns: K::COLUMNS.iter().map(column).collect(),
+            },
+            access: K::ACCESS,
+            related: K::RELATED,
+            privileged_fields: K::PRIVILEGED_FIELDS,
+            schemas: collect_schemas::<Object<K>>,
+            scope: |document| document.typed().map(|resource| K::scope(&resource)).unwrap_or_default(),
+            create: |spec, now| {
+                let mut spec: K = decode("spec", spec)?;
+                spec.set_defaults();
+                let status = spec.initial_status(now);
+                Ok(Resource::new("", spec, status).to_document())
+            },
+            validate: |new, old, others, errors| {
+                K::validate(&new.typed()?, old.map(Document::typed).transpose()?.as_ref(), others, errors);
+                Ok(())
+            },
+            references: |document| {
+                document.typed().map(|resource| K::references(&resource)).unwrap_or_default()
+            },
+            check_deletion: |document| match document.typed() {
+                Ok(resource) => K::check_deletion(&resource),
+                Err(_) if K::DELETABLE_IF_CORRUPT => Ok(()),
+                Err(error) => Err(format!("{} is corrupt and may still be in use: {error}", document.name())),
+            },
+        }
+    }
+
+    /// The store key of a resource.
+    pub fn key(&self, name: &str) -> String {
+        format!("{}/{name}", self.info.plural)
+    }
+
+    /// Stands in for a resource that cannot be decoded.
+    pub fn placeholder(&self, name: &str) -> Document {
+        let metadata = ObjectMeta { name: name.to_owned(), ..ObjectMeta::default() };
+        Document { kind: self.info.kind.clone().into(), metadata, ..Document::default() }
+    }
+
+    /// Decodes a client's document and applies defaults. The status, the server's metadata, and omitted labels,
+    /// owners and finalizers come from `old`.
+    pub fn decode(
+        &self,
+        name: &str,
+        input: &Value,
+        old: Option<&Document>,
+        now: Timestamp,
+    ) -> Result<Document, FieldError> {
+        check_name(name).map_err(|error| FieldError::new("metadata.name", error.to_string()))?;
+        let Input { api_version, kind, metadata, spec, .. } = decode("", input)?;
+        for (field, actual, expected) in [
+            ("apiVersion", api_version, API_VERSION),
+            ("kind", kind, self.info.kind.as_str()),
+            ("metadata.name", Some(metadata.name).filter(|name| !name.is_empty()), name),
+        ] {
+            if let Some(actual) = actual.filter(|actual| actual != expected) {
+                return Err(FieldError::new(field, format!("expected {expected:?}, found {actual:?}")));
+            }
+        }
+        let mut new = (self.create)(&spec, now)?;
+        if let Some(old) = old {
+            (new.metadata, new.status) = (old.metadata.clone(), old.status.clone());
+            new.metadata.generation += u64::from(new.spec != old.spec);
+        } else {
+            (new.metadata.name, new.metadata.created_at) = (name.to_owned(), Some(now));
+        }
+        let is_set = |field| input["metadata"].get(field).is_some();
+        if is_set("labels") {
+            new.metadata.labels = metadata.labels;
+        }
+        if is_set("owners") {
+            new.metadata.owners = metadata.owners;
+        }
+        if is_set("finalizers") {
+            new.metadata.finalizers = metadata.finalizers;
+        }
+        Ok(new)
+    }
+
+    /// A self-contained JSON Schema (draft 2020-12) of the documents that clients write.
+    pub fn json_schema(&self) -> Value {
+        let mut root = crate::kind::json_schema(&self.info.kind, self.schemas);
+        root["required"] = json!(["apiVersion", "kind", "metadata", "spec"]);
+        root["additionalProperties"] = json!(false);
+        root
+    }
+}
+
+/// The registered kinds, each after those that it refers to.
+#[derive(Debug, Clone, Default)]
+pub struct Registry(Vec<DynKind>);
+
+impl Registry {
+    /// Adds a kind. Panics if one of its names is taken.
+    pub fn register<K: Kind>(&mut self) {
+        for name in [K::KIND, K::PLURAL].iter().chain(K::SHORT_NAMES) {
+            assert!(self.find(name).is_none(), "the kind name {name} is registered twice");
+        }
+        self.0.push(DynKind::of::<K>());
+    }
+
+    /// The kinds in registration order.
+    pub fn iter(&self) -> impl Iterator<Item = &DynKind> + Clone {
+        self.0.iter()
+    }
+
+    /// The kind with exactly this plural.
+    pub fn get(&self, plural: &str) -> Option<&DynKind> {
+        self.iter().find(|kind| kind.info.plural == plural)
+    }
+
+    /// The kind with this name, plural or short name, ignoring case.
+    pub fn find(&self, word: &str) -> Option<&DynKind> {
+        self.iter().find(|kind| kind.info.is_named(word))
+    }
+
+    /// The discovery document, without permissions.
+    pub fn discovery(&self) -> Discovery {
+        Discovery {
+            kinds: self.iter().map(|kind| kind.info.clone()).collect(),
+            allowed_actions: BTreeMap::new(),
+        }
+    }
+
+    /// The kinds whose resources can depend on those of `kind`.
+    pub fn dependent_kinds(&self, kind: &DynKind) -> Vec<&DynKind> {
+        self.iter().filter(|other| other.related.contains(&kind.info.plural.as_str())).collect()
+    }
+
+    /// Validates the metadata, references and spec of `new`. `others` must not contain `old`.
+    pub fn validate(
+        &self,
+        kind: &DynKind,
+        new: &Document,
+        old: Option<&Document>,
+        others: &ResourceSet,
+    ) -> Result<(), Vec<FieldError>> {
+        let mut errors = FieldErrors::default();
+        self.validate_metadata(kind, &new.metadata, others, &mut errors);
+        for Reference { field, kind, name } in (kind.references)(new) {
+            if others.document(kind, &name).is_none() {
+                let hint = suggestion(&name, others.documents(kind).map(Document::name));
+                errors.add(field, format!("{kind} {name} does not exist{hint}"));
+            }
+        }
+        if let Err(error) = (kind.validate)(new, old, others, &mut errors) {
+            errors.add("", format!("the stored resource is corrupt: {error}"));
+        }
+        if errors.0.is_empty() { Ok(()) } else { Err(errors.0) }
+    }
+
+    fn validate_metadata(
+        &self,
+        kind: &DynKind,
+        metadata: &ObjectMeta,
+        others: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
+        let ObjectMeta { labels, owners, finalizers, .. } = metadata;
+        errors.length("metadata.labels", labels.len(), 0..=METADATA_ITEMS_MAX);
+        errors.length("metadata.owners", owners.len(), 0..=METADATA_ITEMS_MAX);
+        errors.length("metadata.finalizers", finalizers.len(), 0..=METADATA_ITEMS_MAX);
+        let is_short = |text: &String| text.len() <= METADATA_LEN_MAX;
+        let too_long = format!("an entry exceeds {METADATA_LEN_MAX} bytes");
+        errors.require(labels.keys().chain(labels.values()).all(is_short), "metadata.labels", &too_long);
+        errors.require(finalizers.iter().all(is_short), "metadata.finalizers", &too_long);
+        for (index, owner) in owners.iter().enumerate().take(METADATA_ITEMS_MAX) {
+            let field = format!("metadata.owners[{index}]");
+            if self.find(&owner.kind).is_none_or(|other| !kind.related.contains(&other.info.plural.as_str()))
+            {
+                errors.add(&field, format!("kind {} cannot own {}", owner.kind, kind.info.plural));
+            } else if others
+                .document(&owner.kind, &owner.name)
+                .is_none_or(|other| other.metadata.uid != owner.uid)
+            {
+                errors.add(
+                    &field,
+                    format!("{} {} with UID {} does not exist", owner.kind, owner.name, owner.uid),
+                );
+            }
+        }
+    }
+
+    /// Fails if the kind forbids the deletion, or if one of `others` refers to `target` or is owned by it.
+    pub fn validate_deletion(
+        &self,
+        kind: &DynKind,
+        target: &Document,
+        others: &ResourceSet,
+    ) -> Result<(), String> {
+        (kind.check_deletion)(target)?;
+        let is_target = |other_kind: &str, name: &str| other_kind == kind.info.kind && name == target.name();
+        let mut dependents = Vec::new();
+        for dependent in self.dependent_kinds(kind) {
+            for other in others.documents(&dependent.info.kind) {
+                if (dependent.references)(other).iter().any(|to| is_target(to.kind, &to.name))
+                    || other.metadata.owners.iter().any(|owner| is_target(&owner.kind, &owner.name))
+                {
+                    dependents.push(dependent.key(other.name()));
+                }
+            }
+        }
+        if dependents.is_empty() {
+            return Ok(());
+        }
+        Err(format!("{} is in use by {}; change or delete those first", target.name(), join(dependents)))
+    }
+
+    /// Offline admission: decodes a document, validates it against `set` and inserts it. An invalid document is
+    /// inserted too, so that references to it cause no further errors.
+    pub fn apply(
+        &self,
+        set: &mut ResourceSet,
+        input: &Value,
+        now: Timestamp,
+    ) -> Result<Document, Vec<FieldError>> {
+        let word = input["kind"].as_str().unwrap_or_default();
+        let Some(kind) = self.find(word).filter(|kind| kind.info.writable) else {
+            let writable = join(self.iter().filter(|kind| kind.info.writable).map(|kind| &kind.info.kind));
+            return Err(vec![FieldError::new(
+                "kind",
+                format!("{word:?} cannot be applied; use one of {writable}"),
+            )]);
+        };
+        let name = input["metadata"]["name"].as_str().unwrap_or_default();
+        let old = set.remove(&kind.info.kind, name);
+        match kind.decode(name, input, old.as_ref(), now) {
+            Ok(new) => {
+                let result = self.validate(kind, &new, old.as_ref(), set);
+                set.insert(new.clone());
+                result.map(|()| new)
+            }
+            Err(error) => {
+                set.insert(old.unwrap_or_else(|| kind.placeholder(name)));
+                Err(vec![error])
+            }
+        }
+    }
+}

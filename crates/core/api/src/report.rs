@@ -1,0 +1,197 @@
+//! Observed state that agents and gateways report. A missing or stale report means unknown, never absent.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::health::ReplicaHealth;
+use crate::unit::{SyncSet, UnverifiedInterval};
+use crate::{DcId, Epoch, Lsn, Position, Revision, UnitId};
+
+/// One agent's view of one unit's replica in its data center.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReplicaReport {
+    /// Revision of the unit's record the agent has last acted on.
+    pub revision: Revision,
+    /// The highest epoch that the agent has acted on; persisted across restarts.
+    #[serde(default)]
+    pub epoch_seen: Epoch,
+    /// State of the data directory.
+    pub data: DataState,
+    /// Damage, WAL replay and rebuilds.
+    #[serde(default)]
+    pub health: ReplicaHealth,
+    /// State of the PostgreSQL process.
+    pub state: ReplicaState,
+    /// The flushed WAL position; `None` if unknown.
+    pub position: Option<Position>,
+    /// The replayed WAL position.
+    pub replayed: Option<Lsn>,
+    /// Remaining milliseconds of the agent's promise not to promote this replica.
+    pub promised_ms: u64,
+    /// What the agent is doing or waiting for, in one sentence.
+    pub note: String,
+    /// The last failure with its root cause, such as PostgreSQL's error. Cleared when the replica has recovered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub error: Option<String>,
+    /// Overrides of protected settings detected within the last hour, one entry per setting.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub drift: Vec<Drift>,
+    /// Set from an override of synchronous replication until the sync set has confirmed a later commit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unverified: Option<UnverifiedInterval>,
+}
+
+impl ReplicaReport {
+    /// The best available explanation of the replica's state: its error, or else its note.
+    pub fn cause(&self) -> &str {
+        self.error.as_deref().unwrap_or(&self.note)
+    }
+}
+
+/// An override of a protected setting or object. The agent reverts it; a failed repair is the replica's `error`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Drift {
+    /// A PostgreSQL parameter, a configuration file, `fence` or `role NAME`.
+    pub setting: String,
+    /// Where the latest override was found, for example `ALTER SYSTEM`.
+    pub source: String,
+    /// When the latest override was detected (wall clock).
+    #[schema(value_type = String, format = DateTime)]
+    pub at: Timestamp,
+    /// Detections since the agent started.
+    pub count: u64,
+}
+
+/// State of a replica's data directory.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "name", rename_all = "lowercase")]
+pub enum DataState {
+    /// Missing, or incomplete and due to be recreated.
+    Absent,
+    /// A database.
+    Present {
+        /// The highest epoch under which this data was promoted, if it ever was.
+        primary_epoch: Option<Epoch>,
+    },
+}
+
+/// State of a replica's PostgreSQL process.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "name", rename_all = "lowercase")]
+pub enum ReplicaState {
+    /// Being created, cloned or rewound.
+    Preparing {
+        /// `init`, `clone`, `rewind` or `rebuild`.
+        task: String,
+    },
+    /// Verified not to be running.
+    Stopped {
+        /// Position of the shutdown checkpoint of a cleanly stopped primary. A standby that has replayed past
+        /// it holds every commit.
+        sealed: Option<Position>,
+    },
+    /// Started, not yet consistent.
+    Starting,
+    /// A standby without an upstream; `position` is final for that epoch's election.
+    Detached {
+        /// The epoch under which it was detached.
+        epoch: Epoch,
+    },
+    /// A standby.
+    Following {
+        /// Data center of the upstream primary.
+        from: DcId,
+        /// Epoch of the upstream primary.
+        epoch: Epoch,
+        /// Whether the replication connection is established.
+        streaming: bool,
+    },
+    /// A primary.
+    Primary {
+        /// Promoted under this epoch.
+        epoch: Epoch,
+        /// Whether it accepts client connections.
+        open: bool,
+        /// The sync set in force: applied in every session **and** confirmed by a later commit position
+        /// flushed by enough members.
+        confirmed: Option<SyncSet>,
+        /// Standbys connected to it.
+        standbys: BTreeMap<DcId, StandbyReport>,
+    },
+}
+
+/// A standby as its primary sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StandbyReport {
+    /// True if it is in streaming state (not catching up from an archive or a slot).
+    pub streaming: bool,
+    /// The standby's flush position.
+    pub flushed: Lsn,
+    /// Replication lag in bytes.
+    pub lag_bytes: u64,
+}
+
+/// One instance of an application, or a gateway, as its agent sees it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct InstanceReport {
+    /// Listen address.
+    #[schema(value_type = String, example = "127.0.11.10:9000")]
+    pub address: SocketAddr,
+    /// Whether the process is running and passed a recent readiness probe.
+    pub ready: bool,
+    /// Process id, if it runs.
+    pub pid: Option<u32>,
+    /// Number of starts since the agent started.
+    pub starts: u32,
+    /// What it is doing or why it is not ready.
+    pub note: String,
+}
+
+/// One gateway's view of the routing table.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct GatewayReport {
+    /// Version of the table it routes by.
+    pub table: Revision,
+    /// Forwarded requests without a response yet, for each held unit.
+    pub in_flight: BTreeMap<UnitId, u64>,
+    /// Requests waiting for each held unit.
+    pub held: BTreeMap<UnitId, u64>,
+    /// Statistics of recent cutovers, used only for evidence.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub cutovers: BTreeMap<UnitId, CutoverStats>,
+    /// Counters of requests from its direct clients, by unit. They reset when the gateway restarts.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub requests: BTreeMap<UnitId, RequestTotals>,
+}
+
+/// Request counters of a gateway.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RequestTotals {
+    /// Responses with any status.
+    pub total: u64,
+    /// Responses with a 5xx status.
+    pub failed: u64,
+}
+
+/// The effect of a unit's cutover on one gateway's direct clients.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CutoverStats {
+    /// The new epoch.
+    pub epoch: Epoch,
+    /// When it first routed to the home under that epoch.
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub routed_at: Option<Timestamp>,
+    /// Time of the first non-5xx response in that epoch.
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub first_success_at: Option<Timestamp>,
+    /// Requests that were held and then served.
+    pub held: u64,
+    /// The longest hold in microseconds.
+    pub longest_hold_us: u64,
+    /// Responses with a 5xx status, from ten seconds before the cutover.
+    pub failed: u64,
+}

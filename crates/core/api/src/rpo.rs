@@ -1,0 +1,98 @@
+//! Current RPO of a unit (the data at risk if its home fails), replication lag, and the statistics behind
+//! them.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::{ConditionStatus, DcId};
+
+/// Statistics of one replica.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReplicaStats {
+    /// The application's latest transaction number; `None` if it declares no counter or the counter is
+    /// unreadable.
+    #[serde(default)]
+    pub transactions: Option<u64>,
+    /// Open client connections; `None` if unknown.
+    #[serde(default)]
+    pub connections: Option<u32>,
+    /// The connection limit.
+    #[serde(default)]
+    pub connections_max: Option<u32>,
+}
+
+/// Statistics of an agent's host.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct HostStats {
+    /// Number of CPUs.
+    pub cpus: u32,
+    /// One-minute load average per CPU, in percent.
+    pub load_percent: u32,
+    /// Bytes available to the database user on the data file system.
+    pub disk_free_bytes: u64,
+    /// Size of that file system in bytes.
+    pub disk_bytes: u64,
+}
+
+/// Lag of a standby relative to its primary.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReplicationLag {
+    /// Bytes of WAL.
+    pub bytes: u64,
+    /// Milliseconds since the primary was at the standby's position.
+    pub lag_ms: u64,
+    /// Application transactions, accurate to the number in flight; `None` if the application declares no
+    /// counter.
+    pub transactions: Option<u64>,
+}
+
+/// The data that a forced promotion may lose.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct PotentialDataLoss {
+    /// Data center of the replica to promote.
+    pub to: DcId,
+    /// The last known lag. `None` means that the loss is unbounded.
+    pub lag: Option<ReplicationLag>,
+    /// Milliseconds after its last report in which the primary may have acknowledged further commits.
+    pub unreported_ms: u64,
+    /// Why zero data loss cannot be proven.
+    pub reason: String,
+}
+
+/// Replication health of a unit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DurabilityView {
+    /// Whether every standby is in the sync set.
+    pub fully_replicated: ConditionStatus,
+    /// Time of the last transition, if recorded.
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub since: Option<Timestamp>,
+    /// Explanation of the state.
+    pub reason: String,
+}
+
+/// The consequences if a unit's home failed now.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CurrentRpo {
+    /// The recorded replication health.
+    pub durability: DurabilityView,
+    /// Whether the safety rules would allow an automatic failover.
+    pub automatic: bool,
+    /// The failover candidate, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub to: Option<DcId>,
+    /// The rule that would block the failover, with its reason.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub reason: String,
+    /// Acknowledged WAL bytes that only the primary may hold: 0 with synchronous replication, otherwise the
+    /// smallest lag. `None` if unknown.
+    pub at_risk_bytes: Option<u64>,
+    /// The data at risk in bytes, time and transactions.
+    pub at_risk: Option<ReplicationLag>,
+    /// Lag of each standby as of the primary's last report.
+    #[serde(default)]
+    pub lag: BTreeMap<DcId, ReplicationLag>,
+}

@@ -1,0 +1,142 @@
+//! The response of `GET /v1/status`: stored resources combined with the latest reports.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::operation::Operation;
+use crate::platform::Drained;
+use crate::report::{GatewayReport, InstanceReport, ReplicaReport};
+use crate::rpo::{CurrentRpo, HostStats, ReplicationLag};
+use crate::unit::Unit;
+use crate::{DcId, Revision, UnitId};
+
+/// The state of the whole platform.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Status {
+    /// When the status was built.
+    #[schema(value_type = String, format = DateTime)]
+    pub at: Timestamp,
+    /// Name of the leading control server; empty if there is none.
+    pub leader: String,
+    /// Store revision of the resources.
+    pub revision: Revision,
+    /// Version of the routing table.
+    pub routing: Revision,
+    /// Units by name.
+    pub units: BTreeMap<UnitId, UnitView>,
+    /// Agents by data center; every data center has an entry.
+    pub agents: BTreeMap<DcId, AgentView>,
+    /// Gateways by data center; every data center has an entry.
+    pub gateways: BTreeMap<DcId, GatewayView>,
+    /// Unfinished operations.
+    pub operations: Vec<Operation>,
+    /// Disk usage of the responding server's store; `None` until measured.
+    #[serde(default)]
+    pub store: Option<StoreView>,
+    /// Drained data centers.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub drained: BTreeMap<DcId, Drained>,
+    /// The last restore of the control store, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub restored: Option<Restored>,
+    /// Decoding errors by store key. Controllers ignore these records.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub unreadable: BTreeMap<String, String>,
+}
+
+/// Disk usage of the control store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StoreView {
+    /// Size in bytes.
+    pub bytes: u64,
+    /// Size beyond which etcd accepts only deletions.
+    pub quota_bytes: u64,
+    /// The size alarm with its remedy, if raised.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub alarm: Option<String>,
+}
+
+/// Status of one unit.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct UnitView {
+    /// The resource.
+    pub unit: Unit,
+    /// The controller's wait reason.
+    pub waiting: String,
+    /// Replicas by data center, one for each in the spec.
+    pub replicas: BTreeMap<DcId, ReplicaView>,
+    /// The consequences if the home failed now.
+    pub rpo: CurrentRpo,
+}
+
+impl UnitView {
+    /// Whether the home's report is fresh.
+    pub fn is_home_reporting(&self) -> bool {
+        self.replicas.get(&self.unit.status.home).is_some_and(|replica| replica.reporting)
+    }
+}
+
+/// Status of one replica.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct ReplicaView {
+    /// Whether the report is fresh. If not, the state is unknown.
+    pub reporting: bool,
+    /// Milliseconds since its agent reported; `None` if it never did.
+    pub age_ms: Option<u64>,
+    /// The latest report.
+    pub report: Option<ReplicaReport>,
+    /// Replication lag in bytes according to the primary; `None` for the primary or if unknown.
+    pub lag_bytes: Option<u64>,
+}
+
+/// Status of one agent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AgentView {
+    /// Whether the report is fresh. If not, the state is unknown.
+    pub reporting: bool,
+    /// Milliseconds since it reported; `None` if it never did.
+    pub age_ms: Option<u64>,
+    /// Application instances and the gateway, as last reported.
+    pub instances: BTreeMap<String, InstanceReport>,
+    /// Host statistics; `None` if unavailable.
+    #[serde(default)]
+    pub host: Option<HostStats>,
+    /// Versions of `postgresql` and `dujiang`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub versions: BTreeMap<String, String>,
+}
+
+/// Status of one gateway.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct GatewayView {
+    /// Whether the report is fresh. If not, the state is unknown.
+    pub reporting: bool,
+    /// Milliseconds since it reported; `None` if it never did.
+    pub age_ms: Option<u64>,
+    /// The latest report.
+    pub report: Option<GatewayReport>,
+}
+
+/// The last restore or recovery of the control store.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Restored {
+    /// Time of the restore.
+    #[schema(value_type = String, format = DateTime)]
+    pub at: Timestamp,
+    /// Time of the backup, or of the recovery from the last member.
+    #[schema(value_type = String, format = DateTime)]
+    pub taken_at: Timestamp,
+    /// Revision of the restored data.
+    pub revision: Revision,
+    /// The requester.
+    pub requested_by: String,
+    /// The approver, if one was required.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub approved_by: Option<String>,
+    /// The last known replication lag before the control plane failed, shown for a forced promotion.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub lag: BTreeMap<UnitId, BTreeMap<DcId, ReplicationLag>>,
+}

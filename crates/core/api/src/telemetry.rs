@@ -1,0 +1,209 @@
+//! Telemetry configuration (export destinations and alert receivers), log queries and service level
+//! objectives.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+use serde::{Deserialize, Serialize};
+use utoipa::{IntoParams, ToSchema};
+
+/// Severity of the always-firing alert that serves as a dead man's switch.
+pub const HEARTBEAT: &str = "heartbeat";
+
+/// External destinations of a data center's telemetry.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TelemetrySpec {
+    /// Metrics export.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metrics: Option<MetricsSpec>,
+    /// Log export.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub logs: Option<LogsSpec>,
+    /// Trace export.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub traces: Option<TracesSpec>,
+    /// Alert receivers by severity (`critical`, `warning`): a webhook URL or a `mailto:` address. The
+    /// `heartbeat` webhook is called every minute.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub alerts: BTreeMap<String, String>,
+    /// SMTP server for `mailto:` receivers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub mail: Option<MailSpec>,
+}
+
+/// An external Prometheus-compatible server.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MetricsSpec {
+    /// Remote write URL.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub remote_write: Option<String>,
+    /// Base URL of a Prometheus HTTP API to which queries are forwarded.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub query: Option<String>,
+    /// PEM file, on every host, with the server's CA certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_file: Option<String>,
+}
+
+/// An external Loki server.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct LogsSpec {
+    /// Base URL of the push API.
+    pub loki: String,
+    /// PEM file, on every host, with the server's CA certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_file: Option<String>,
+}
+
+/// An external OpenTelemetry collector.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TracesSpec {
+    /// Base URL of the OTLP/HTTP endpoint.
+    pub otlp: String,
+    /// PEM file, on every host, with the server's CA certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_file: Option<String>,
+}
+
+/// An SMTP relay that requires no authentication.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MailSpec {
+    /// Host and port.
+    pub server: String,
+    /// The sender's address.
+    pub from: String,
+    /// Disables TLS.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub plain: bool,
+    /// PEM file, on every host, with the server's CA certificate.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ca_file: Option<String>,
+}
+
+/// Filters of a log query. Empty values are ignored.
+#[derive(Debug, Default, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub struct LogQuery {
+    /// Search terms: words, `"quoted phrases"` and `field=value`. A leading `-` negates a term.
+    pub query: Option<String>,
+    /// Start time, inclusive (RFC 3339).
+    pub from: Option<String>,
+    /// End time, exclusive (RFC 3339).
+    pub to: Option<String>,
+    /// Unit name.
+    pub unit: Option<String>,
+    /// Data center name.
+    pub dc: Option<String>,
+    /// Process name, such as `gateway`, `agent`, `control`, `postgres` or an application.
+    pub process: Option<String>,
+    /// Minimum level: `error`, `warn`, `info`, `debug` or `trace`.
+    pub level: Option<String>,
+    /// Trace ID: 32 hexadecimal digits.
+    pub trace: Option<String>,
+}
+
+/// An application's service level objectives, evaluated per unit over [`SLO_WINDOW_DAYS`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[serde(deny_unknown_fields)]
+pub struct Slo {
+    /// Target ratio of responses with a status below 500.
+    pub availability: Ratio,
+    /// Target ratio of responses that start within `threshold_ms`.
+    pub latency: Ratio,
+    /// Latency threshold in milliseconds: one of [`Slo::THRESHOLDS_MS`].
+    pub threshold_ms: u32,
+}
+
+/// The SLO window, equal to the retention of full-resolution metrics.
+pub const SLO_WINDOW_DAYS: u32 = 14;
+
+impl Slo {
+    /// Bucket bounds of the gateways' latency histogram.
+    pub const THRESHOLDS_MS: [u32; 12] = [1, 5, 10, 25, 50, 100, 250, 500, 1_000, 2_500, 5_000, 10_000];
+}
+
+impl Default for Slo {
+    fn default() -> Self {
+        Self { availability: Ratio(999_000), latency: Ratio(990_000), threshold_ms: 500 }
+    }
+}
+
+/// A ratio below 1 in millionths, written as `99.9%`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(try_from = "String", into = "String")]
+#[schema(value_type = String, example = "99.9%")]
+pub struct Ratio(u32);
+
+impl Ratio {
+    /// As a number between zero and one.
+    pub fn as_f64(self) -> f64 {
+        f64::from(self.0) / 1e6
+    }
+}
+
+impl FromStr for Ratio {
+    type Err = String;
+    fn from_str(text: &str) -> Result<Self, String> {
+        let invalid = || format!("{text:?} is not a percentage below 100%, such as 99.9%");
+        let number = text.strip_suffix('%').ok_or_else(invalid)?;
+        let (whole, part) = number.split_once('.').unwrap_or((number, ""));
+        let digits = |text: &str| text.bytes().all(|byte| byte.is_ascii_digit());
+        if whole.is_empty() || whole.len() > 2 || part.len() > 4 || !digits(whole) || !digits(part) {
+            return Err(invalid());
+        }
+        format!("{whole}{part:0<4}").parse().map(Self).map_err(|_| invalid())
+    }
+}
+
+impl fmt::Display for Ratio {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let (whole, part) = (self.0 / 10_000, format!("{:04}", self.0 % 10_000));
+        match part.trim_end_matches('0') {
+            "" => write!(f, "{whole}%"),
+            part => write!(f, "{whole}.{part}%"),
+        }
+    }
+}
+
+impl TryFrom<String> for Ratio {
+    type Error = String;
+    fn try_from(text: String) -> Result<Self, String> {
+        text.parse()
+    }
+}
+
+impl From<Ratio> for String {
+    fn from(share: Ratio) -> String {
+        share.to_string()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn ratio_round_trips() {
+        for text in ["99.9%", "99%", "99.9999%", "0.05%", "50%"] {
+            assert_eq!(text.parse::<Ratio>().unwrap().to_string(), text);
+        }
+        for invalid in ["", "99", "%", "100%", "99.99999%", "-1%", "9 %", ".5%", "99,9%"] {
+            assert!(invalid.parse::<Ratio>().is_err(), "{invalid}");
+        }
+        assert!(("99.95%".parse::<Ratio>().unwrap().as_f64() - 0.9995).abs() < 1e-9);
+    }
+
+    #[test]
+    fn slo_fields_have_defaults() {
+        let slo: Slo = serde_json::from_str(r#"{"availability": "99.99%"}"#).unwrap();
+        assert_eq!(slo.availability.to_string(), "99.99%");
+        assert_eq!((slo.latency, slo.threshold_ms), (Slo::default().latency, 500));
+    }
+}

@@ -1,0 +1,245 @@
+//! Spec and status of a unit: a shard of an application's data with one home data center at a time.
+//!
+//! Agents, gateways and applications all derive their behavior from this one resource, so a single
+//! compare-and-set changes the unit everywhere.
+
+use std::collections::BTreeSet;
+use std::fmt;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::health::RebuildRequest;
+use crate::{AppId, Condition, DcId, Epoch, OperationId, Resource, Slot, SlotRange};
+
+/// A unit resource.
+pub type Unit = Resource<UnitSpec, UnitStatus>;
+
+/// Replication mode of a unit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Durability {
+    /// RPO 0: a commit is acknowledged once two data centers hold it. Writes block otherwise.
+    Synchronous,
+    /// Commits do not wait for a standby. A failover that may lose data needs an operator.
+    Asynchronous,
+}
+
+/// Conditions for automatic failover, in addition to proof that no commit is lost and that the old primary
+/// has stopped.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum FailoverPolicy {
+    /// Fails over even to a busy host, because degraded service is better than none.
+    #[default]
+    Automatic,
+    /// Requires the same capacity as a planned move, and no other failover within the flap window.
+    Strict,
+}
+
+/// A shard of an application's data, with its own replicated database.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct UnitSpec {
+    /// The application whose database this is.
+    pub application: AppId,
+    /// Data center where the database is first created. Later moves change `status.home`, not this.
+    pub home: DcId,
+    /// Data centers that hold a replica, the home among them.
+    pub replicas: BTreeSet<DcId>,
+    /// Slots the unit owns.
+    pub slots: Vec<SlotRange>,
+    /// Replication mode.
+    pub durability: Durability,
+    /// Conditions for automatic failover.
+    #[serde(default)]
+    pub failover: FailoverPolicy,
+    /// TCP port of the unit's PostgreSQL, the same in every data center.
+    pub port: u16,
+    /// PostgreSQL's `shared_buffers` in MiB. A change takes effect when a replica restarts.
+    #[serde(default = "default_buffers_mb")]
+    pub buffers_mb: u16,
+}
+
+/// Default `shared_buffers` in MiB: small, because many replicas share a host.
+pub const BUFFERS_MB_DEFAULT: u16 = 64;
+/// Minimum `shared_buffers` in MiB. With less, the catalogs evict application data.
+pub const BUFFERS_MB_MIN: u16 = 16;
+
+fn default_buffers_mb() -> u16 {
+    BUFFERS_MB_DEFAULT
+}
+
+impl UnitSpec {
+    /// True if the unit owns the slot.
+    pub fn owns(&self, slot: Slot) -> bool {
+        self.slots.iter().any(|range| range.contains(slot))
+    }
+}
+
+/// Lifecycle phase of a unit. Only `dujiang-unit` decides transitions.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(tag = "name", rename_all = "lowercase")]
+pub enum Phase {
+    /// The home creates the database; no client is served yet.
+    Initializing,
+    /// The home serves.
+    Serving,
+    /// A planned move has started: gateways hold requests while the primary still runs. An abort returns to
+    /// `Serving`.
+    Holding {
+        /// The target data center.
+        to: DcId,
+    },
+    /// The primary closes its sessions and stops; its last position becomes known.
+    Sealing {
+        /// The target data center.
+        to: DcId,
+    },
+    /// Standbys detach and report their WAL positions in the new epoch.
+    Electing,
+    /// `home` (already set to the winner) becomes primary under the record's epoch.
+    Promoting {
+        /// The previous home.
+        from: DcId,
+    },
+}
+
+impl Phase {
+    /// True if gateways must hold the unit's requests.
+    pub fn holds(&self) -> bool {
+        !matches!(self, Self::Serving)
+    }
+}
+
+impl fmt::Display for Phase {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Initializing => f.write_str("initializing"),
+            Self::Serving => f.write_str("serving"),
+            Self::Holding { to } => write!(f, "holding for {to}"),
+            Self::Sealing { to } => write!(f, "sealing for {to}"),
+            Self::Electing => f.write_str("electing"),
+            Self::Promoting { from } => write!(f, "promoting (from {from})"),
+        }
+    }
+}
+
+/// Which replicas PostgreSQL waits for, and how many of them.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+pub struct SyncSet {
+    /// The synchronous standby candidates.
+    pub members: BTreeSet<DcId>,
+    /// Members that must flush a commit: 1 if synchronous, 0 if asynchronous. With fewer members, commits
+    /// block.
+    pub required_acks: u8,
+}
+
+/// Asserts that every commit acknowledged in `epoch` is on `primary` and on `set.required_acks` of
+/// `set.members`. A promotion must satisfy all of a unit's claims.
+///
+/// While the sync set changes, both sets are recorded, so that the claims never exceed what PostgreSQL
+/// enforces. The previous epoch's claims remain during a promotion.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Claim {
+    /// The epoch of the commits.
+    pub epoch: Epoch,
+    /// The primary of that epoch: its own data holds all of its commits.
+    pub primary: DcId,
+    /// The sync set they were acknowledged under.
+    pub set: SyncSet,
+}
+
+/// A failover that changed a unit's home.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct LastFailover {
+    /// Time of the failover.
+    #[schema(value_type = String, format = DateTime)]
+    pub at: Timestamp,
+    /// The home that was lost.
+    pub from: DcId,
+    /// Number of failovers in quick succession. Two or more indicate flapping.
+    pub consecutive: u32,
+}
+
+/// A period in which a primary may have acknowledged commits that no other replica holds.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct UnverifiedInterval {
+    /// The primary's data center.
+    pub dc: DcId,
+    /// The primary's epoch.
+    pub epoch: Epoch,
+    /// The last successful verification (wall clock). `None`: the interval covers the whole epoch.
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub since: Option<Timestamp>,
+    /// When another replica replaced the primary. `None`: the primary can still replicate these commits.
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub until: Option<Timestamp>,
+    /// Why replication cannot be proven.
+    pub reason: String,
+}
+
+impl fmt::Display for UnverifiedInterval {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "commits in {} under epoch {}", self.dc, self.epoch)?;
+        if let Some(since) = self.since {
+            write!(f, " from {since:.0}")?;
+        }
+        if let Some(until) = self.until {
+            write!(f, " until {until:.0}")?;
+        }
+        write!(f, " are not proven to be replicated: {}", self.reason)
+    }
+}
+
+/// The controller's decisions about a unit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct UnitStatus {
+    /// Raised by every election and every move.
+    pub epoch: Epoch,
+    /// Data center of the primary, or of the replica being promoted.
+    pub home: DcId,
+    /// Lifecycle phase.
+    pub phase: Phase,
+    /// Claims about acknowledged commits, oldest first. The primary enforces the last one.
+    pub claims: Vec<Claim>,
+    /// The last epoch whose primary was promoted without proof. Older data may hold commits that the primary lacks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unproven_epoch: Option<Epoch>,
+    /// The last request to rebuild a standby.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rebuild: Option<RebuildRequest>,
+    /// The operation in progress.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub operation: Option<OperationId>,
+    /// Target of an approved forced promotion; cleared by the promotion.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub forced: Option<DcId>,
+    /// The last failover that changed the home, until an operator resets the flap counter.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub last_failover: Option<LastFailover>,
+    /// One sentence: why the unit is in this phase.
+    pub reason: String,
+    /// When the phase was entered.
+    #[schema(value_type = String, format = DateTime)]
+    pub since: Timestamp,
+    /// Conditions such as `Ready` and `FullyReplicated`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub conditions: Vec<Condition>,
+    /// The most recent periods whose commits are not proven to be replicated, oldest first.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub unverified: Vec<UnverifiedInterval>,
+}
+
+impl UnitStatus {
+    /// The unverified interval that has not ended, if there is one.
+    pub fn open_unverified(&self) -> Option<&UnverifiedInterval> {
+        self.unverified.iter().find(|interval| interval.until.is_none())
+    }
+
+    /// The sync set that the current primary must enforce, if there is one yet.
+    pub fn desired_set(&self) -> Option<&SyncSet> {
+        self.claims.last().filter(|c| c.epoch == self.epoch).map(|c| &c.set)
+    }
+}

@@ -1,0 +1,84 @@
+//! `units.json`, in which an agent publishes units, database addresses and token issuers to local applications.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::auth::Jwks;
+use crate::{DcId, Slot, SlotRange, UnitId};
+
+/// Content of `units.json`. It covers all applications.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnitsFile {
+    /// The local data center.
+    pub dc: DcId,
+    /// Base URL of the local gateway's public listener.
+    #[serde(default)]
+    pub gateway: String,
+    /// Base URL of the local gateway's mutual TLS listener, for messages between units.
+    pub mesh: String,
+    /// Units with a local replica.
+    pub units: Vec<LocalUnit>,
+    /// Units without a local replica.
+    #[serde(default)]
+    pub remote_units: Vec<RemoteUnit>,
+    /// Token issuers by application. An application without an entry rejects every token.
+    #[serde(default)]
+    pub issuers: BTreeMap<String, TrustedIssuer>,
+}
+
+/// A unit and its local replica.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LocalUnit {
+    /// The unit's name.
+    pub unit: UnitId,
+    /// The application that owns the unit.
+    pub application: String,
+    /// IP address of the replica.
+    pub host: String,
+    /// Port of the replica.
+    pub port: u16,
+    /// Database name.
+    pub database: String,
+    /// PostgreSQL role to connect as.
+    pub role: String,
+    /// The unit's slots.
+    pub slots: Vec<SlotRange>,
+    /// True (the default) if this data center is the unit's home.
+    #[serde(default = "default_home")]
+    pub home: bool,
+}
+
+fn default_home() -> bool {
+    true
+}
+
+impl LocalUnit {
+    /// True if both entries can share a connection pool.
+    pub fn same_database(&self, other: &Self) -> bool {
+        (&self.host, self.port, &self.database, &self.role)
+            == (&other.host, other.port, &other.database, &other.role)
+    }
+}
+
+/// A unit that is reachable only through the gateway.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RemoteUnit {
+    /// The unit's name.
+    pub unit: UnitId,
+    /// The application that owns the unit.
+    pub application: String,
+    /// One of the unit's slots, for routing messages to it.
+    pub slot: Slot,
+}
+
+/// What an application needs to verify access tokens.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrustedIssuer {
+    /// Required value of `iss`.
+    pub issuer: String,
+    /// Required member of `aud`.
+    pub audience: String,
+    /// The issuer's public keys.
+    pub jwks: Jwks,
+}

@@ -1,0 +1,134 @@
+//! Validation errors with field paths, common checks, and suggestions for misspelled names.
+
+use std::fmt::{self, Display};
+use std::ops::RangeInclusive;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+/// A validation error in one field.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct FieldError {
+    /// Path of the field, such as `spec.slots[1]`; empty for the whole document.
+    pub field: String,
+    /// What is wrong, and the remedy.
+    pub message: String,
+}
+
+impl FieldError {
+    /// Creates an error.
+    pub fn new(field: &str, message: impl Into<String>) -> Self {
+        Self { field: field.to_owned(), message: message.into() }
+    }
+
+    /// Converts a deserialization error in the value at `path`, with a suggestion for an unknown field or variant.
+    pub fn from_serde(path: &str, error: &serde_path_to_error::Error<serde_json::Error>) -> Self {
+        // serde's format: unknown field `NAME`, expected one of `VALID`, ...
+        let cause = error.inner().to_string();
+        let mut quoted = cause.split('`').skip(1).step_by(2);
+        let unknown = quoted.next().filter(|_| cause.starts_with("unknown "));
+        let hint = unknown.map(|name| suggestion(name, quoted)).unwrap_or_default();
+        Self::new(format!("{path}.{}", error.path()).trim_matches('.'), cause + &hint)
+    }
+}
+
+impl Display for FieldError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let separator = if self.field.is_empty() { "" } else { ": " };
+        write!(f, "{}{separator}{}", self.field, self.message)
+    }
+}
+
+/// Collects all errors of a document, so that they can be fixed in one pass.
+#[derive(Debug, Default)]
+pub struct FieldErrors(pub Vec<FieldError>);
+
+impl FieldErrors {
+    /// Adds an error.
+    pub fn add(&mut self, field: &str, message: impl Into<String>) {
+        self.0.push(FieldError::new(field, message));
+    }
+
+    /// Adds an error unless `valid`.
+    pub fn require(&mut self, valid: bool, field: &str, message: impl Into<String>) {
+        if !valid {
+            self.add(field, message);
+        }
+    }
+
+    /// Adds the error of a check such as [`check_url`].
+    pub fn check(&mut self, field: &str, result: Result<(), String>) {
+        self.0.extend(result.err().map(|message| FieldError::new(field, message)));
+    }
+
+    /// Checks a number.
+    pub fn range(&mut self, field: &str, value: impl Into<u64>, range: RangeInclusive<u64>) {
+        let (value, min, max) = (value.into(), range.start(), range.end());
+        self.require(range.contains(&value), field, format!("{value} is not between {min} and {max}"));
+    }
+
+    /// Checks the length of a collection.
+    pub fn length(&mut self, field: &str, length: usize, range: RangeInclusive<usize>) {
+        let message = format!("must have {} to {} items, but has {length}", range.start(), range.end());
+        self.require(range.contains(&length), field, message);
+    }
+
+    /// Adds the `field: message` errors of the object at `path`.
+    pub fn nested(&mut self, path: &str, errors: impl IntoIterator<Item = String>) {
+        for error in errors {
+            match error.split_once(": ") {
+                Some((field, message)) => self.add(&format!("{path}.{field}"), message),
+                None => self.add(path, error),
+            }
+        }
+    }
+}
+
+/// Deserializes the value at `path` of a document.
+pub fn decode<T: DeserializeOwned>(path: &str, value: &Value) -> Result<T, FieldError> {
+    serde_path_to_error::deserialize(value).map_err(|error| FieldError::from_serde(path, &error))
+}
+
+/// Checks that the text is an HTTP or HTTPS URL.
+pub fn check_url(text: &str) -> Result<(), String> {
+    match url::Url::parse(text) {
+        Ok(url) if ["http", "https"].contains(&url.scheme()) => Ok(()),
+        Ok(_) => Err(format!("{text:?} must start with https:// or http://")),
+        Err(error) => Err(format!("{text:?} is not a URL: {error}")),
+    }
+}
+
+/// The closest candidate within a Levenshtein distance of two.
+pub fn nearest<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
+    candidates
+        .into_iter()
+        .map(|candidate| (strsim::levenshtein(word, candidate), candidate))
+        .filter(|(distance, candidate)| *distance <= 2 && *distance < candidate.chars().count())
+        .min_by_key(|(distance, _)| *distance)
+        .map(|(_, candidate)| candidate)
+}
+
+/// A "did you mean" suffix for a message; empty if no candidate is close.
+pub fn suggestion<'a>(word: &str, candidates: impl IntoIterator<Item = &'a str>) -> String {
+    nearest(word, candidates).map(|name| format!("; did you mean `{name}`?")).unwrap_or_default()
+}
+
+/// Formats a comma-separated list.
+pub fn join(items: impl IntoIterator<Item = impl Display>) -> String {
+    items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn suggests_only_close_names() {
+        let words = ["replicas", "slots", "port"];
+        assert_eq!(nearest("replica", words), Some("replicas"));
+        assert_eq!(nearest("prot", words), Some("port"));
+        assert_eq!(nearest("durability", words), None);
+    }
+}

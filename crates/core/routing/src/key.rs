@@ -1,0 +1,89 @@
+//! Maps routing keys to slots.
+
+use dujiang_api::Slot;
+use dujiang_api::ids::SLOT_COUNT;
+use dujiang_api::platform::{CheckDigit, KeyForm};
+
+/// Leading digits of a numeric key that hold its slot.
+const SLOT_DIGITS: usize = 5;
+
+/// The slot of a hashed key: zlib's CRC-32 modulo 16384, which load balancers such as HAProxy can also compute.
+pub fn slot_of(key: &[u8]) -> Slot {
+    let hash = crc32fast::hash(key) % u32::from(SLOT_COUNT);
+    let hash = u16::try_from(hash).unwrap_or_default();
+    Slot::new(hash).unwrap_or_else(|| unreachable!("a remainder is below its divisor"))
+}
+
+/// The slot of a key in the form that its application declares. The error is an explanation for the client.
+pub fn slot_of_key(form: KeyForm, key: &str) -> Result<Slot, &'static str> {
+    let KeyForm::Numeric { length, check_digit } = form else { return Ok(slot_of(key.as_bytes())) };
+    if key.len() != usize::from(length) || !key.bytes().all(|byte| byte.is_ascii_digit()) {
+        return Err("The routing key is not a number of the required length.");
+    }
+    let mut digits = key.bytes().map(|byte| byte - b'0');
+    let is_valid = match check_digit {
+        None => true,
+        Some(CheckDigit::Iso7064Mod11_10) => digits.next_back() == Some(mod11_10(digits)),
+    };
+    if !is_valid {
+        return Err("The check digit of the routing key is wrong. Was it mistyped?");
+    }
+    let slot = key.get(..SLOT_DIGITS).and_then(|digits| Slot::new(digits.parse().ok()?));
+    slot.ok_or("The first five digits of the routing key are not a slot.")
+}
+
+/// The ISO/IEC 7064 MOD 11,10 check digit of decimal digits (values 0 to 9, most significant first).
+pub fn mod11_10(digits: impl IntoIterator<Item = u8>) -> u8 {
+    let remainder = digits.into_iter().fold(10, |remainder, digit| {
+        let sum = (digit + remainder) % 10;
+        (if sum == 0 { 10 } else { sum }) * 2 % 11
+    });
+    (11 - remainder) % 10
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    pub(crate) const NUMERIC: KeyForm =
+        KeyForm::Numeric { length: 18, check_digit: Some(CheckDigit::Iso7064Mod11_10) };
+
+    pub(crate) fn numeric_key(slot: u32, serial: u32) -> String {
+        let body = format!("{slot:05}{serial:012}");
+        format!("{body}{}", mod11_10(body.bytes().map(|byte| byte - b'0')))
+    }
+
+    #[test]
+    fn hash_is_crc32_modulo_16384() {
+        // crc32("123456789") = 0xCBF43926, the check value of the CRC catalogue.
+        assert_eq!(u32::from(slot_of(b"123456789").get()), 0xCBF4_3926 % 16_384);
+        assert_eq!(slot_of(b"").get(), 0);
+    }
+
+    #[test]
+    fn matches_iso_7064_example() {
+        assert_eq!(mod11_10([0, 7, 9, 4]), 5);
+    }
+
+    #[test]
+    fn rejects_malformed_numeric_keys() {
+        let unchecked = KeyForm::Numeric { length: 6, check_digit: None };
+        assert_eq!(slot_of_key(unchecked, "163830").unwrap().get(), 16_383);
+        for key in ["", "00001", "0000001", "+00001", "00000x", "0000é", "163840", "999990"] {
+            assert!(slot_of_key(unchecked, key).is_err(), "{key}");
+        }
+    }
+
+    proptest! {
+        #[test]
+        fn detects_single_digit_errors(slot in 0..SLOT_COUNT, serial: u32, at in 0_usize..18, by in 1_u8..10) {
+            let key = numeric_key(slot.into(), serial);
+            prop_assert_eq!(slot_of_key(NUMERIC, &key).unwrap().get(), slot);
+            let mut bytes = key.into_bytes();
+            bytes[at] = b'0' + (bytes[at] - b'0' + by) % 10;
+            prop_assert!(slot_of_key(NUMERIC, &String::from_utf8(bytes).unwrap()).is_err());
+        }
+    }
+}

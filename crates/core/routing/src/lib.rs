@@ -1,0 +1,9 @@
+//! Request routing: keys, slots and the routing table. Performs no IO; shared by gateways and applications.
+
+pub mod decision;
+pub mod key;
+pub mod table;
+
+pub use decision::{CompiledTable, Destination, HeaderText, Rejection, Target};
+pub use key::{slot_of, slot_of_key};
+pub use table::{Mode, RoutingTable, UnitRoute};

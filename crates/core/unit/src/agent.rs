@@ -1,0 +1,477 @@
+//! Decides an agent's next action for one replica.
+//!
+//! The agent observes the replica ([`LocalState`]), calls [`next`], executes the action and repeats. Every
+//! action is idempotent and interruptible; only the fields marked durable survive a restart.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dujiang_api::health::{ReplayMode, ReplicaHealth};
+use dujiang_api::report::{DataState, ReplicaReport, ReplicaState, StandbyReport};
+use dujiang_api::unit::{Phase, SyncSet, Unit};
+use dujiang_api::{DcId, Epoch, Lsn, Position, Revision};
+use jiff::Timestamp;
+
+use crate::lease::{HeldLease, Promises};
+use crate::rebuild;
+
+/// The agent's observation of its replica.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct LocalState {
+    /// Durable: the highest epoch acted on. Records of lower epochs are permanently ignored.
+    pub epoch_seen: Epoch,
+    /// Durable, written *before* promoting: the highest epoch this data was promoted under. Cleared when the data
+    /// is cloned or rewound.
+    pub primary_epoch: Option<Epoch>,
+    /// State of the data directory.
+    pub data: Data,
+    /// State of the PostgreSQL process.
+    pub process: Process,
+    /// The WAL has diverged from the upstream's timeline history.
+    pub diverged: bool,
+    /// The upstream has removed WAL that this replica needs.
+    pub wal_removed: bool,
+    /// Damage, WAL replay and past rebuilds.
+    pub health: ReplicaHealth,
+    /// Background task in progress (`init`, `clone`, `rewind`, `rebuild` or [`PROMOTE`]), if any.
+    pub busy: Option<&'static str>,
+}
+
+/// The promotion task, which lasts from before `primary_epoch` is persisted until the fence is written.
+/// Meanwhile the replica is reported as starting and no action is taken; the guard still enforces the lease.
+pub const PROMOTE: &str = "promote";
+
+/// State of a data directory.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Data {
+    /// Empty or missing.
+    Absent,
+    /// Incomplete after an interrupted init, clone or rewind.
+    Broken,
+    /// A database.
+    Present,
+}
+
+/// State of a PostgreSQL process.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Process {
+    /// Verified not to be running.
+    Stopped {
+        /// The shutdown checkpoint of a cleanly stopped primary (timeline, start of the record).
+        sealed: Option<Position>,
+    },
+    /// Running but not responding to queries.
+    Starting,
+    /// In recovery.
+    Standby {
+        /// The configured upstream.
+        upstream: Option<DcId>,
+        /// True if a WAL receiver process exists.
+        receiving: bool,
+        /// True if that receiver is streaming.
+        streaming: bool,
+        /// WAL flush position. Without a WAL receiver it is `None` until all local WAL is replayed.
+        position: Option<Position>,
+        /// WAL replay position.
+        replayed: Option<Lsn>,
+    },
+    /// A primary.
+    Primary {
+        /// The epoch in its fence.
+        epoch: Epoch,
+        /// True if clients are admitted.
+        open: bool,
+        /// The sync set in `synchronous_standby_names`.
+        applied: Option<SyncSet>,
+        /// The sync set that is in force in every process and confirmed by a later flushed commit.
+        confirmed: Option<SyncSet>,
+        /// Connected standbys.
+        standbys: BTreeMap<DcId, StandbyReport>,
+        /// WAL flush position.
+        position: Option<Position>,
+        /// True if a recent write probe succeeded.
+        healthy: bool,
+    },
+}
+
+/// An idempotent action on a replica.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Action {
+    /// Create the database, its roles and the fence in a temporary directory, then rename it. Leaves it
+    /// stopped.
+    Init,
+    /// Preserve any diverged WAL, take a base backup of `from` into a temporary directory, then rename it.
+    Clone {
+        /// The source.
+        from: DcId,
+    },
+    /// Stop, preserve the diverged WAL and run `pg_rewind`. A failure marks the data as broken, which
+    /// triggers a clone.
+    Rewind {
+        /// The source.
+        from: DcId,
+    },
+    /// Stop, copy the database of `from`, then set the old data directory aside and install the copy.
+    Rebuild {
+        /// The primary.
+        from: DcId,
+        /// Identifies the operator's request, if there is one.
+        request: Option<Timestamp>,
+    },
+    /// End a pause or a delay of WAL replay.
+    ResumeReplay,
+    /// Start as a standby without an upstream, closed to clients.
+    Start,
+    /// Stream WAL from `from`.
+    Follow {
+        /// The upstream.
+        from: DcId,
+    },
+    /// Durably clear the upstream and wait for the WAL receiver to exit.
+    Detach,
+    /// Write the epoch as `primary_epoch` durably, set the sync set, then promote. The new timeline is
+    /// `epoch + 1`, so that two promotions can never make the same timeline: placeholder history files fill the
+    /// numbers between (see the driver). Then write the epoch into the fence. Stays closed.
+    Promote {
+        /// The epoch.
+        epoch: Epoch,
+        /// The initial sync set.
+        set: SyncSet,
+    },
+    /// Apply the sync set and confirm it.
+    SetSync {
+        /// The set.
+        set: SyncSet,
+    },
+    /// Admit clients.
+    Open,
+    /// Shut down cleanly, ending all sessions; fall back to an immediate shutdown on timeout.
+    Seal,
+    /// Shut down immediately.
+    StopNow,
+}
+
+/// An agent's decision.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Step {
+    /// `None`: nothing to do now.
+    pub action: Option<Action>,
+    /// Human-readable reason.
+    pub reason: String,
+}
+
+fn act(action: Action, reason: impl Into<String>) -> Step {
+    Step { action: Some(action), reason: reason.into() }
+}
+
+fn wait(reason: impl Into<String>) -> Step {
+    Step { action: None, reason: reason.into() }
+}
+
+/// Inputs of [`next`].
+#[derive(Debug, Clone, Copy)]
+pub struct AgentView<'a> {
+    /// The agent's data center.
+    pub dc: &'a DcId,
+    /// The latest record seen in this session, if any.
+    pub unit: Option<&'a Unit>,
+    /// The observed replica.
+    pub local: &'a LocalState,
+    /// The lease held, if any.
+    pub lease: Option<HeldLease>,
+    /// Promises given.
+    pub promises: Promises,
+    /// Monotonic time in milliseconds.
+    pub now_ms: u64,
+}
+
+impl AgentView<'_> {
+    /// The record, unless its epoch is lower than one already acted on.
+    fn current(&self) -> Option<&Unit> {
+        self.unit.filter(|unit| unit.status.epoch >= self.local.epoch_seen)
+    }
+
+    fn leased(&self, epoch: Epoch) -> bool {
+        self.lease.is_some_and(|lease| lease.covers(epoch, self.now_ms))
+    }
+}
+
+/// Decides the next action. The caller must persist `epoch_seen` before executing it.
+pub fn next(view: &AgentView) -> Step {
+    let local = view.local;
+    if local.busy == Some(PROMOTE) {
+        return wait("promotion in progress");
+    }
+    if let Process::Primary { epoch, .. } = local.process
+        && !view.leased(epoch)
+    {
+        return act(Action::StopNow, format!("the lease of epoch {epoch} has expired"));
+    }
+    let Some(unit) = view.current() else {
+        return wait("waiting for a current unit record");
+    };
+    let status = &unit.status;
+    if let Process::Primary { epoch, .. } = local.process
+        && (epoch != status.epoch || status.home != *view.dc)
+    {
+        return act(Action::StopNow, format!("the home of epoch {} is {}", status.epoch, status.home));
+    }
+    if let Some(work) = local.busy {
+        return wait(format!("{work} in progress"));
+    }
+    if !unit.spec.replicas.contains(view.dc) {
+        return match local.process {
+            Process::Stopped { .. } => wait("the unit has no replica here"),
+            _ => act(Action::StopNow, "this replica was removed from the unit"),
+        };
+    }
+    if let Some(step) = repair(view.dc, unit, local) {
+        return step;
+    }
+    let at_home = status.home == *view.dc;
+    match &status.phase {
+        Phase::Initializing | Phase::Promoting { .. } if at_home => become_primary(view, unit),
+        Phase::Serving | Phase::Holding { .. } if at_home => stay_primary(unit, local),
+        Phase::Sealing { .. } if at_home => match local.process {
+            Process::Primary { .. } => act(Action::Seal, "the unit is moving"),
+            _ => wait("stopped for the move"),
+        },
+        Phase::Electing => join_election(local),
+        Phase::Sealing { .. } => wait("waiting for the home to be sealed"),
+        Phase::Initializing | Phase::Serving | Phase::Holding { .. } | Phase::Promoting { .. } => {
+            follow(local, &status.home, matches!(status.phase, Phase::Serving | Phase::Holding { .. }))
+        }
+    }
+}
+
+/// Rebuilds the replica or resumes its replay, if either is due. A damaged replica that must be kept carries on as far as
+/// it can, so repairing its files is enough to bring it back.
+fn repair(dc: &DcId, unit: &Unit, local: &LocalState) -> Option<Step> {
+    let (health, home) = (&local.health, &unit.status.home);
+    if let Some(request) = rebuild::pending(unit, dc, health)
+        && rebuild::irreplaceable(unit, dc, health).is_none()
+    {
+        let action = Action::Rebuild { from: home.clone(), request: Some(request.requested_at) };
+        return Some(act(action, "an operator requested a rebuild"));
+    }
+    if let Some(cause) = &health.damage {
+        let reason = format!("damaged: {cause}");
+        if rebuild::automatic_blocker(unit, dc, health).is_none() {
+            return Some(act(Action::Rebuild { from: home.clone(), request: None }, reason));
+        }
+        // An init or a clone would delete these files.
+        if local.data == Data::Broken && matches!(local.process, Process::Stopped { .. }) {
+            return Some(wait(reason));
+        }
+    }
+    let Process::Standby { upstream, streaming, .. } = &local.process else { return None };
+    let steady = unit.status.phase == Phase::Serving && *streaming && upstream.as_ref() == Some(home);
+    let held = health.replay.is_some_and(|replay| replay.mode != ReplayMode::Running);
+    (held && !steady).then(|| act(Action::ResumeReplay, "promotion and reconnection need WAL replay"))
+}
+
+/// Brings the home of an initializing or promoting unit to an open primary, at most once per epoch.
+fn become_primary(view: &AgentView, unit: &Unit) -> Step {
+    let local = view.local;
+    let epoch = unit.status.epoch;
+    if matches!(local.process, Process::Primary { .. }) {
+        return stay_primary(unit, local);
+    }
+    if local.primary_epoch >= Some(epoch) {
+        return wait(format!("already promoted in epoch {epoch}; an epoch's primary runs once"));
+    }
+    match (&local.process, local.data) {
+        (Process::Stopped { .. }, Data::Absent | Data::Broken)
+            if unit.status.phase == Phase::Initializing =>
+        {
+            act(Action::Init, "the unit is initializing and has no database yet")
+        }
+        (Process::Stopped { .. }, Data::Absent | Data::Broken) => wait("there is no data to promote"),
+        (Process::Stopped { .. }, Data::Present) => act(Action::Start, "starting for promotion"),
+        (Process::Starting, _) => wait("starting"),
+        (Process::Standby { upstream, receiving, .. }, _) => {
+            let Some(set) = unit.status.desired_set() else {
+                return wait("no sync set is recorded for this epoch");
+            };
+            let promised_ms = view.promises.remaining_ms(view.now_ms);
+            if upstream.is_some() || *receiving {
+                act(Action::Detach, "WAL streaming must stop before promotion")
+            } else if promised_ms > 0 && unit.status.phase != Phase::Initializing {
+                wait(format!("the promise to the former home expires in {promised_ms} ms"))
+            } else if view.leased(epoch) {
+                act(Action::Promote { epoch, set: set.clone() }, unit.status.reason.clone())
+            } else {
+                wait(format!("a lease for epoch {epoch} is needed before the promotion"))
+            }
+        }
+        (Process::Primary { .. }, _) => unreachable!("handled above"),
+    }
+}
+
+/// Reconciles a running primary's sync set, and admits clients once it is confirmed.
+fn stay_primary(unit: &Unit, local: &LocalState) -> Step {
+    let Process::Primary { open, applied, confirmed, .. } = &local.process else {
+        return wait(
+            "the primary of this epoch is not running; an epoch's primary runs once, so an election follows",
+        );
+    };
+    let Some(wanted) = unit.status.desired_set() else {
+        return wait("no sync set is recorded for this epoch");
+    };
+    if applied.as_ref() != Some(wanted) {
+        return act(Action::SetSync { set: wanted.clone() }, "the recorded sync set has changed");
+    }
+    let can_acknowledge = wanted.members.len() >= usize::from(wanted.required_acks);
+    if confirmed.as_ref() != Some(wanted) {
+        if can_acknowledge {
+            return act(Action::SetSync { set: wanted.clone() }, "the sync set is not confirmed yet");
+        }
+        return wait("the sync set has too few members; writes are blocked");
+    }
+    if !open {
+        return act(Action::Open, "the sync set is confirmed");
+    }
+    wait("serving")
+}
+
+/// Detaches the replica so that it can report a final WAL position to the election.
+fn join_election(local: &LocalState) -> Step {
+    match (&local.process, local.data) {
+        (Process::Primary { .. }, _) => act(Action::StopNow, "election in progress"),
+        (Process::Standby { upstream, receiving, .. }, _) if upstream.is_some() || *receiving => {
+            act(Action::Detach, "election in progress")
+        }
+        (Process::Standby { position: None, .. }, _) => wait("replaying local WAL"),
+        (Process::Standby { .. }, _) => wait("detached for the election"),
+        (Process::Stopped { .. }, Data::Present) => act(Action::Start, "starting for the election"),
+        (Process::Stopped { .. }, _) => wait("no data; not taking part in the election"),
+        (Process::Starting, _) => wait("starting"),
+    }
+}
+
+/// Makes a standby stream from the home.
+///
+/// A rewind destroys the data until it completes, so it requires the home's sync set to be confirmed
+/// (`settled`): before that, this may be the only other copy of an acknowledged commit. A clone keeps the old
+/// data until the copy is complete.
+fn follow(local: &LocalState, home: &DcId, settled: bool) -> Step {
+    let from = || home.clone();
+    match (&local.process, local.data) {
+        (Process::Primary { .. }, _) => act(Action::StopNow, format!("the unit's home is {home}")),
+        (Process::Stopped { .. }, Data::Absent) => act(Action::Clone { from: from() }, "no data yet"),
+        (Process::Stopped { .. }, Data::Broken) => {
+            act(Action::Clone { from: from() }, "the data directory is incomplete")
+        }
+        (_, Data::Present) if local.diverged && settled => {
+            act(Action::Rewind { from: from() }, format!("WAL has diverged from {home}"))
+        }
+        (_, Data::Present) if local.diverged => {
+            let reason = format!("WAL has diverged from {home}, which has no other confirmed copy yet");
+            act(Action::Clone { from: from() }, reason)
+        }
+        (_, Data::Present) if local.wal_removed => {
+            act(Action::Clone { from: from() }, format!("{home} has removed the required WAL"))
+        }
+        (Process::Stopped { .. }, Data::Present) => act(Action::Start, "starting as a standby"),
+        (Process::Starting, _) => wait("starting"),
+        (Process::Standby { upstream, streaming, .. }, _) => {
+            if upstream.as_ref() != Some(home) {
+                act(Action::Follow { from: from() }, format!("the unit's home is {home}"))
+            } else if *streaming {
+                wait("following")
+            } else {
+                wait(format!("waiting for WAL from {home}"))
+            }
+        }
+    }
+}
+
+/// The epoch to request a lease for. Only a healthy primary or a home awaiting promotion requests one.
+pub fn renewal(view: &AgentView) -> Option<Epoch> {
+    let unit = view.current()?;
+    if unit.status.home != *view.dc {
+        return None;
+    }
+    let epoch = unit.status.epoch;
+    if view.local.busy == Some(PROMOTE) {
+        return Some(epoch)
+            .filter(|_| matches!(unit.status.phase, Phase::Initializing | Phase::Promoting { .. }));
+    }
+    match (&view.local.process, &unit.status.phase) {
+        (Process::Primary { epoch: own, healthy, .. }, _) => (*own == epoch && *healthy).then_some(epoch),
+        (Process::Standby { .. }, Phase::Initializing | Phase::Promoting { .. }) => {
+            (view.local.primary_epoch < Some(epoch)).then_some(epoch)
+        }
+        _ => None,
+    }
+}
+
+/// Replicas whose agents must all promise before the lease is extended without the control plane.
+pub fn required_promisers(view: &AgentView) -> Option<BTreeSet<DcId>> {
+    let unit = view.current()?;
+    let serves = matches!(unit.status.phase, Phase::Serving | Phase::Holding { .. });
+    let healthy = matches!(view.local.process, Process::Primary { epoch, healthy: true, .. } if epoch == unit.status.epoch);
+    let others = unit.spec.replicas.iter().filter(|dc| *dc != view.dc).cloned();
+    (serves && healthy).then(|| others.collect())
+}
+
+/// Builds the replica's report for the control plane.
+pub fn report(view: &AgentView, reason: &str) -> ReplicaReport {
+    let local = view.local;
+    let acted_on = view.current().filter(|unit| unit.status.epoch == local.epoch_seen);
+    let data = match local.data {
+        Data::Present => DataState::Present { primary_epoch: local.primary_epoch },
+        Data::Absent | Data::Broken => DataState::Absent,
+    };
+    let (state, position, replayed) = state_of(local);
+    let damaged = view.current().filter(|_| local.health.damage.is_some());
+    let remedy = damaged.and_then(|unit| rebuild::automatic_blocker(unit, view.dc, &local.health));
+    ReplicaReport {
+        revision: acted_on.map_or(Revision(0), |unit| unit.metadata.revision),
+        epoch_seen: local.epoch_seen,
+        data,
+        health: ReplicaHealth { remedy, ..local.health.clone() },
+        state,
+        position,
+        replayed,
+        promised_ms: view.promises.remaining_ms(view.now_ms),
+        note: reason.to_owned(),
+        error: None,
+        drift: Vec::new(),
+        unverified: None,
+    }
+}
+
+fn state_of(local: &LocalState) -> (ReplicaState, Option<Position>, Option<Lsn>) {
+    if local.busy == Some(PROMOTE) {
+        return (ReplicaState::Starting, None, None);
+    }
+    if let Some(work) = local.busy {
+        return (ReplicaState::Preparing { task: work.to_owned() }, None, None);
+    }
+    match &local.process {
+        Process::Stopped { sealed } => (ReplicaState::Stopped { sealed: *sealed }, None, None),
+        Process::Starting => (ReplicaState::Starting, None, None),
+        Process::Standby { upstream: None, receiving: false, position, replayed, .. } => {
+            (ReplicaState::Detached { epoch: local.epoch_seen }, *position, *replayed)
+        }
+        Process::Standby { upstream: Some(from), streaming, position, replayed, .. } => {
+            let state = ReplicaState::Following {
+                from: from.clone(),
+                epoch: local.epoch_seen,
+                streaming: *streaming,
+            };
+            (state, *position, *replayed)
+        }
+        // The upstream is cleared but the WAL receiver still runs: neither following nor detached.
+        Process::Standby { replayed, .. } => (ReplicaState::Starting, None, *replayed),
+        Process::Primary { epoch, open, confirmed, standbys, position, .. } => {
+            let state = ReplicaState::Primary {
+                epoch: *epoch,
+                open: *open,
+                confirmed: confirmed.clone(),
+                standbys: standbys.clone(),
+            };
+            (state, *position, None)
+        }
+    }
+}

@@ -1,0 +1,105 @@
+//! The controller's output: no change, or one transition with its operation events.
+
+use dujiang_api::OperationId;
+use dujiang_api::operation::{Failover, OperationEvent, OperationState, OperationStatus, Verdict};
+use dujiang_api::unit::UnitStatus;
+
+use crate::view::View;
+
+/// The controller's decision about a unit.
+#[derive(Debug, Clone, PartialEq)]
+pub enum Decision {
+    /// No change.
+    Keep {
+        /// The current state, or the condition being waited for.
+        reason: String,
+    },
+    /// A transition to persist.
+    Change(Box<Change>),
+}
+
+/// One transition.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Change {
+    /// The record's new status.
+    pub status: UnitStatus,
+    /// Operation updates to commit in the same transaction.
+    pub operations: Vec<Effect>,
+}
+
+/// An update of an operation.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Effect {
+    /// The operation's name.
+    pub id: OperationId,
+    /// Creates the operation with these parameters if it does not exist.
+    pub create: Option<Failover>,
+    /// Its new state.
+    pub state: OperationState,
+    /// The event to append.
+    pub event: OperationEvent,
+}
+
+impl Effect {
+    /// Appends the event to an operation and sets its state.
+    pub fn apply(&self, status: &mut OperationStatus) {
+        status.events.push(self.event.clone());
+        status.set_state(self.state);
+    }
+}
+
+pub(super) fn keep(reason: impl Into<String>) -> Decision {
+    Decision::Keep { reason: reason.into() }
+}
+
+pub(super) fn change(view: &View, status: UnitStatus, reason: String) -> Change {
+    Change { status: UnitStatus { reason, since: view.wall, ..status }, operations: Vec::new() }
+}
+
+impl Change {
+    pub(super) fn record_event(
+        mut self,
+        id: OperationId,
+        create: Option<Failover>,
+        state: OperationState,
+    ) -> Self {
+        let name = match state {
+            OperationState::Failed => "failed".to_owned(),
+            _ => self.status.phase.to_string(),
+        };
+        let event = OperationEvent {
+            name,
+            at: self.status.since,
+            epoch: self.status.epoch,
+            reason: self.status.reason.clone(),
+            rules: Vec::new(),
+        };
+        self.operations.push(Effect { id, create, state, event });
+        self
+    }
+
+    /// Attaches safety rule verdicts to the last recorded event.
+    pub(super) fn with_verdicts(mut self, rules: Vec<Verdict>) -> Self {
+        if let Some(effect) = self.operations.last_mut() {
+            effect.event.rules = rules;
+        }
+        self
+    }
+
+    /// Appends an event to the unit's active operation, if any.
+    pub(super) fn update_operation(self, state: OperationState) -> Self {
+        match self.status.operation.clone() {
+            Some(id) => self.record_event(id, None, state),
+            None => self,
+        }
+    }
+
+    pub(super) fn decide(self) -> Decision {
+        Decision::Change(Box::new(self))
+    }
+}
+
+/// A change that preserves the phase and its `since` time.
+pub(super) fn change_within_phase(status: UnitStatus, reason: String) -> Decision {
+    Decision::Change(Box::new(Change { status: UnitStatus { reason, ..status }, operations: Vec::new() }))
+}

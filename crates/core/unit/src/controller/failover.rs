@@ -1,0 +1,353 @@
+//! Detects the loss of a home, and starts and concludes the election of its successor.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dujiang_api::operation::{Failover, OperationState, Verdict};
+use dujiang_api::report::{DataState, ReplicaReport, ReplicaState};
+use dujiang_api::unit::{Phase, Unit, UnitStatus};
+use dujiang_api::{DcId, OperationId, Revision, UnitId};
+
+use super::change::{Decision, change, keep};
+use super::health::is_unusable;
+use super::promotion::{Proof, claims_to_prove, promote};
+use super::restored::UNKNOWN_EPOCH;
+use super::unverified;
+use crate::election::{Detached, Unproven, complete, winner};
+use crate::safety::{Rejection, Rule, flapping, may_take_over, reject};
+use crate::view::{ControllerState, View, surely_not_primary};
+
+const NO_CANDIDATE: &str = "no other replica is reachable";
+
+/// Checks that `to` may be force-promoted. `Ok` explains why automatic failover is impossible.
+pub fn check_force_promote(view: &View, to: &DcId) -> Result<String, Rejection> {
+    let (spec, status) = (&view.unit.spec, &view.unit.status);
+    let home = &status.home;
+    let rejected = |rule, reason: String| Err(reject(rule, reason));
+    if status.epoch == UNKNOWN_EPOCH {
+        return check_force_after_restore(view, to);
+    }
+    if !spec.replicas.contains(to) || to == home {
+        return rejected(Rule::TargetReady, format!("{to} has no standby of the unit"));
+    }
+    if matches!(status.phase, Phase::Initializing | Phase::Sealing { .. }) {
+        return rejected(Rule::OneOperation, format!("the unit is {}", status.phase));
+    }
+    if status.forced.is_some() {
+        return rejected(Rule::OneOperation, "a forced promotion is already in progress".to_owned());
+    }
+    let lost_data = |report: &ReplicaReport| {
+        // A starting agent reports absent data until it has opened the replica.
+        let observed = report.revision > Revision(0) || report.error.is_some();
+        status.phase == Phase::Electing && observed && (is_unusable(report) || view.has_lost_wal(report))
+    };
+    if view.fresh(home).is_some_and(|report| !lost_data(report)) {
+        return rejected(Rule::OneHome, format!("{home} is reporting and its data is complete"));
+    }
+    if view.promised_ms() > 0 {
+        return rejected(
+            Rule::OneHome,
+            format!("{home} is unreachable, but other replicas extend its lease"),
+        );
+    }
+    match view.fresh(to).map(is_unusable) {
+        Some(false) => {}
+        Some(true) => return rejected(Rule::TargetReady, format!("{to} has no data that can be promoted")),
+        None => return rejected(Rule::TargetReady, format!("{to} is unreachable")),
+    }
+    match proven_candidate(view) {
+        Ok(other) => rejected(
+            Rule::NothingLost,
+            format!("there is nothing to force: the unit fails over to {other} automatically"),
+        ),
+        Err(missing) => Ok(missing),
+    }
+}
+
+/// The check for a restored record. Its home may be stale, so any reporting replica with data qualifies.
+fn check_force_after_restore(view: &View, to: &DcId) -> Result<String, Rejection> {
+    let rejected = |rule, reason: String| Err(reject(rule, reason));
+    if view.unit.status.forced.is_some() {
+        return rejected(Rule::OneOperation, "a forced promotion is already in progress".to_owned());
+    }
+    let replicas = &view.unit.spec.replicas;
+    let has_data = |report: &ReplicaReport| matches!(report.data, DataState::Present { .. });
+    if !replicas.contains(to) || !view.fresh(to).is_some_and(has_data) {
+        return rejected(Rule::TargetReady, format!("{to} is unreachable or has no data"));
+    }
+    let missing: Vec<&str> =
+        replicas.iter().filter(|dc| view.fresh(dc).is_none()).map(DcId::as_str).collect();
+    if missing.is_empty() {
+        return rejected(
+            Rule::NothingLost,
+            "all replicas are reporting, so an election can prove which is complete".to_owned(),
+        );
+    }
+    let missing = missing.join(", ");
+    Ok(format!("the unit's record was restored and may be stale; {missing} may hold later commits"))
+}
+
+/// The status that makes the controller promote `to` without proof, on behalf of an approved operation.
+pub fn force(unit: &Unit, to: &DcId, operation: OperationId) -> UnitStatus {
+    UnitStatus { forced: Some(to.clone()), operation: Some(operation), ..unit.status.clone() }
+}
+
+/// The standby that provably holds every acknowledged commit, or why there is none. This is a forecast from
+/// current reports; the election uses the positions of detached replicas.
+pub fn proven_candidate(view: &View) -> Result<DcId, String> {
+    let complete = complete_now(view).map_err(|missing| missing.to_string())?;
+    longest(view, complete.into_iter()).ok_or_else(|| NO_CANDIDATE.to_owned())
+}
+
+/// The automatic failover target if the home's data center were lost now, or the rule that blocks failover.
+/// Flap protection applies only to strict units, because it does not otherwise block the loss of a whole data
+/// center.
+pub fn automatic_target(view: &View) -> Result<DcId, Rejection> {
+    let complete = complete_now(view).map_err(|missing| reject(Rule::NothingLost, missing.to_string()))?;
+    let blocker = complete.iter().find_map(|dc| may_take_over(view, dc).err());
+    let fit = complete.into_iter().filter(|dc| may_take_over(view, dc).is_ok());
+    longest(view, fit).ok_or_else(|| blocker.unwrap_or_else(|| reject(Rule::NothingLost, NO_CANDIDATE)))
+}
+
+/// The standbys that would be proven complete if they detached at their current positions.
+fn complete_now(view: &View) -> Result<BTreeSet<DcId>, Unproven> {
+    let fresh: BTreeMap<DcId, Detached> = view
+        .others()
+        .filter_map(|dc| {
+            let report = view.fresh(dc).filter(|report| !is_unusable(report))?;
+            // A former primary's data proves its epoch alone, so it must not be counted as an ordinary
+            // member.
+            let DataState::Present { primary_epoch } = report.data else { return None };
+            Some((dc.clone(), Detached { position: report.position.unwrap_or_default(), primary_epoch }))
+        })
+        .collect();
+    complete(&view.unit.status.claims, &fresh)
+}
+
+/// The replica with the highest WAL position.
+fn longest(view: &View, among: impl DoubleEndedIterator<Item = DcId>) -> Option<DcId> {
+    let position = |dc: &DcId| view.fresh(dc).and_then(|report| report.position).unwrap_or_default();
+    // max_by_key takes the last of equals; reversed, the first by name.
+    among.rev().max_by_key(position)
+}
+
+/// Serving or holding → electing, if the primary has stopped, or its lease has expired and failover is
+/// possible.
+pub(super) fn lost_home(view: &View, memory: &ControllerState) -> Option<Decision> {
+    let status = &view.unit.status;
+    let home = &status.home;
+    if let Some(seen) = view.reports.get(home)
+        && seen.report.revision > Revision(0)
+        && surely_not_primary(&seen.report.state)
+    {
+        return Some(fail_over(view, format!("the primary in {home} has stopped ({})", seen.report.cause())));
+    }
+    let reason = view.lapsed(memory)?;
+    if view.promised_ms() > 0 {
+        return Some(blocked(
+            Rule::OneHome,
+            format!("{home} is unreachable, but other replicas extend its lease"),
+        ));
+    }
+    if status.forced.is_none()
+        && let Err(missing) = proven_candidate(view)
+    {
+        let reason =
+            format!("{home} is unreachable and {reason}, but a failover cannot be proven: {missing}");
+        return Some(blocked(Rule::NothingLost, reason));
+    }
+    let flap_verdict = if status.forced.is_some() {
+        Rule::Flapping.not_evaluated("the promotion is forced")
+    } else {
+        match flapping(view) {
+            Ok(seen) => Rule::Flapping.allows(seen),
+            Err(rejection) => return Some(keep(rejection.to_string())),
+        }
+    };
+    Some(begin_election(view, format!("{home} is unreachable and {reason}"), flap_verdict))
+}
+
+/// Any phase → electing under the next epoch, because the home is known not to serve.
+pub(super) fn fail_over(view: &View, reason: String) -> Decision {
+    let why = "it applies only to a serving home that stops reporting";
+    begin_election(view, reason, Rule::Flapping.not_evaluated(why))
+}
+
+/// Any phase → electing under the next epoch.
+fn begin_election(view: &View, reason: String, flap_verdict: Verdict) -> Decision {
+    let mut before = view.unit.status.clone();
+    let epoch = before.epoch.next();
+    // A forced promotion continues; any other active operation is pre-empted.
+    let forced = before.operation.clone().filter(|_| before.forced.is_some());
+    let interrupted = before.operation.take().filter(|_| forced.is_none());
+    let status = UnitStatus { epoch, phase: Phase::Electing, ..before };
+    let from = status.home.clone();
+    let mut change = change(view, status, reason);
+    let unit = UnitId::new(view.unit.metadata.name.clone()).ok();
+    let id = OperationId::new(format!("failover-{}-{epoch}", view.unit.metadata.name)).ok();
+    if let Some(id) = interrupted {
+        change = change.record_event(id, None, OperationState::Failed);
+    }
+    if let Some(id) = forced {
+        change.status.operation = Some(id.clone());
+        change = change.record_event(id, None, OperationState::Running);
+    } else if let (Some(unit), Some(id)) = (unit, id) {
+        change.status.operation = Some(id.clone());
+        change = change.record_event(id, Some(Failover { unit, from }), OperationState::Running);
+    }
+    change.with_verdicts(vec![flap_verdict]).decide()
+}
+
+/// Electing → promoting, once the claims are proven and the old home is fenced.
+pub(super) fn elect(view: &View, memory: &ControllerState) -> Decision {
+    let status = &view.unit.status;
+    let home = &status.home;
+    let Some(fenced) = view.fenced(memory) else {
+        return blocked(Rule::OneHome, format!("the lease of {home} may not have expired yet"));
+    };
+    let one_home = Rule::OneHome.allows(format!("{home} can no longer acknowledge commits: {fenced}"));
+    let detached = view.detached();
+    let reachable: BTreeSet<DcId> =
+        view.unit.spec.replicas.iter().filter(|dc| view.fresh(dc).is_some()).cloned().collect();
+    // A provably complete replica takes precedence over the forced target.
+    let forced =
+        status.forced.as_ref().filter(|dc| detached.contains_key(*dc) && reachable.contains(*dc)).cloned();
+    let unfit: Vec<Rejection> = reachable.iter().filter_map(|dc| may_take_over(view, dc).err()).collect();
+    let fit = reachable.into_iter().filter(|dc| may_take_over(view, dc).is_ok()).collect();
+    let candidate = match (healthiest_winner(view, &detached, &fit), unfit.first()) {
+        (Ok(Some(candidate)), _) => candidate,
+        (Ok(None) | Err(_), _) if forced.is_some() => return promote_unproven(view, forced, one_home),
+        (Ok(None), Some(rejection)) => return keep(rejection.to_string()),
+        (Ok(None), None) => {
+            let why = "no replica that holds every acknowledged commit is reachable";
+            return blocked(Rule::NothingLost, why);
+        }
+        (Err(missing), _) => return blocked(Rule::NothingLost, missing.to_string()),
+    };
+    let waited_ms = view.now_ms.saturating_sub(memory.phase_since_ms);
+    let home_returns = memory.home_stopped_cleanly && view.fresh(home).is_some();
+    if candidate != *home && home_returns && waited_ms < view.timing.home_grace_ms {
+        return keep(format!("{home} shut down cleanly; waiting for it to restart"));
+    }
+    // The standbys' final positions reveal whether the home has lost the end of its WAL.
+    let is_following = |report: &ReplicaReport| matches!(report.state, ReplicaState::Following { .. });
+    if candidate == *home
+        && waited_ms < view.timing.fresh_ms
+        && view.others().filter_map(|dc| view.fresh(dc)).any(is_following)
+    {
+        return keep("waiting for the standbys to report their final WAL positions");
+    }
+    let backoff_ms = memory.backoff_ms();
+    if waited_ms < backoff_ms {
+        let (count, cause) = (memory.failed_promotions, &status.reason);
+        return keep(format!("backing off for {backoff_ms} ms after {count} failed promotions: {cause}"));
+    }
+    if candidate != *home && !detached.contains_key(home) && is_restarting(view) {
+        return keep(format!("the unit is restarting and waiting for its home {home}"));
+    }
+    let position = detached[&candidate].position;
+    let nothing_lost = match unverified::abandoned_by(view, &candidate) {
+        Some(interval) => {
+            Rule::NothingLost.unknown(format!("{candidate} has WAL to {position}, but {interval}"))
+        }
+        None => Rule::NothingLost
+            .allows(format!("{candidate} holds every acknowledged commit (WAL to {position})")),
+    };
+    let reason = nothing_lost.detail.clone();
+    let seen = match may_take_over(view, &candidate) {
+        Ok(seen) => seen,
+        Err(rejection) => return keep(rejection.to_string()),
+    };
+    let mut rules = vec![one_home, nothing_lost];
+    rules.extend(seen);
+    promote(view, &candidate, reason, Proof::Complete, rules)
+}
+
+/// True if all other replicas are restarting (see [`crate::restart`]) and the home is not known to have lost its data.
+fn is_restarting(view: &View) -> bool {
+    let observed = |dc| view.fresh(dc).filter(|report| report.revision > Revision(0));
+    view.others().filter_map(observed).all(|report| report.health.restarting)
+        && !observed(&view.unit.status.home).is_some_and(is_unusable)
+}
+
+/// The winner among `candidates`. A damaged or restarting replica wins only if no healthier one is proven complete.
+fn healthiest_winner(
+    view: &View,
+    detached: &BTreeMap<DcId, Detached>,
+    candidates: &BTreeSet<DcId>,
+) -> Result<Option<DcId>, Unproven> {
+    let (claims, home) = (claims_to_prove(view, detached), &view.unit.status.home);
+    // After an override of the sync set, the former primary may hold commits that no other replica has.
+    let unverified = view.unit.status.open_unverified().map(|interval| &interval.dc);
+    let mut undamaged = candidates.clone();
+    undamaged.retain(|dc| {
+        unverified == Some(dc) || view.fresh(dc).is_some_and(|report| report.health.damage.is_none())
+    });
+    let mut running = undamaged.clone();
+    running.retain(|dc| dc == home || view.fresh(dc).is_some_and(|report| !report.health.restarting));
+    let among = |candidates| winner(&claims, detached, candidates, home);
+    Ok(among(&running)?.or(among(&undamaged)?).or(among(candidates)?))
+}
+
+/// Promotes the forced target. Its operation already records the potential data loss.
+fn promote_unproven(view: &View, forced: Option<DcId>, one_home: Verdict) -> Decision {
+    match forced {
+        Some(to) => {
+            let reason = format!("operators forced the promotion of {to} without proof");
+            let capacity = Rule::Capacity.not_evaluated("operators chose the target");
+            promote(view, &to, reason, Proof::Waived, vec![one_home, capacity])
+        }
+        None => blocked(Rule::NothingLost, "no forced promotion is pending"),
+    }
+}
+
+/// Cancels a forced promotion when the home reports again, so that it cannot apply to a later outage.
+pub(super) fn cancel_forced_promotion(view: &View) -> Option<Decision> {
+    let status = &view.unit.status;
+    if status.forced.is_none() || view.home_standbys().is_none() {
+        return None;
+    }
+    let reason = format!("{} is reporting again; the forced promotion is cancelled", status.home);
+    let mut change = change(view, UnitStatus { forced: None, ..status.clone() }, reason);
+    change.status.since = status.since;
+    change = change.update_operation(OperationState::Failed);
+    change.status.operation = None;
+    Some(change.decide())
+}
+
+fn blocked(rule: Rule, reason: impl Into<String>) -> Decision {
+    keep(reject(rule, reason).to_string())
+}
+
+/// Initializing or promoting → electing, if this epoch's primary started and has since stopped.
+pub(super) fn primary_terminated(view: &View) -> Option<Decision> {
+    let status = &view.unit.status;
+    let report = &view.reports.get(&status.home)?.report;
+    let led =
+        matches!(report.data, DataState::Present { primary_epoch } if primary_epoch >= Some(status.epoch));
+    let terminated =
+        report.revision >= view.unit.metadata.revision && led && surely_not_primary(&report.state);
+    terminated.then(|| {
+        fail_over(view, format!("the new primary in {} has stopped ({})", status.home, report.cause()))
+    })
+}
+
+/// Promoting → electing, if the winner is lost or cannot be promoted.
+pub(super) fn failed_promotion(view: &View, memory: &ControllerState) -> Option<Decision> {
+    let status = &view.unit.status;
+    let home = &status.home;
+    let timing = view.timing;
+    if let Some(report) = view.fresh(home) {
+        let acted = report.revision >= view.unit.metadata.revision;
+        if acted && report.data == DataState::Absent {
+            return Some(fail_over(view, format!("{home} has no data to promote")));
+        }
+        // A primary that cannot confirm its sync set needs a standby; another election would not help.
+        let leads = matches!(report.state, ReplicaState::Primary { .. });
+        let overdue = view.now_ms.saturating_sub(memory.phase_since_ms) > timing.promote_ms_max;
+        return (overdue && !leads)
+            .then(|| fail_over(view, format!("{home} was not promoted in time ({})", report.cause())));
+    }
+    let lapse_ms = memory.granted_ms(home).max(memory.phase_since_ms) + timing.lease_ms + timing.margin_ms;
+    (view.now_ms > lapse_ms && (status.forced.is_some() || proven_candidate(view).is_ok()))
+        .then(|| fail_over(view, format!("{home} is unreachable and its lease has expired")))
+}

@@ -1,0 +1,76 @@
+//! The control plane's state machine for one unit.
+//!
+//! [`decide`] maps the committed record, the latest reports and the time to at most one transition. It is
+//! level-triggered and deterministic, so a transition that fails to commit is decided again.
+
+mod change;
+mod failover;
+mod health;
+mod moves;
+mod promotion;
+mod restored;
+mod suspension;
+mod sync_set;
+mod unverified;
+
+use dujiang_api::unit::Phase;
+
+pub use crate::view::{ControllerState, Observation, View};
+pub use change::{Change, Decision, Effect};
+pub use failover::{automatic_target, check_force_promote, force, proven_candidate};
+pub use health::request_rebuild;
+pub(crate) use health::unfit_target;
+pub use moves::move_rejection;
+pub use restored::{UNKNOWN_EPOCH, mark_stale};
+pub use suspension::{check_suspend_sync, suspend_sync};
+
+use crate::durability::set_replication_condition;
+use change::keep;
+use failover::{cancel_forced_promotion, elect, failed_promotion, lost_home, primary_terminated};
+use moves::{begin_move, hold, seal};
+use promotion::start_serving;
+use restored::{detect_stale_record, recover_epoch};
+use sync_set::reconfigure;
+
+/// Decides a unit's next transition.
+pub fn decide(view: &View, memory: &mut ControllerState) -> Decision {
+    memory.observe(view);
+    let mut decision = transition(view, memory);
+    if let Decision::Change(change) = &mut decision {
+        set_replication_condition(&view.unit.spec, &mut change.status, view.wall);
+    }
+    decision
+}
+
+fn transition(view: &View, memory: &ControllerState) -> Decision {
+    let status = &view.unit.status;
+    if status.epoch == UNKNOWN_EPOCH {
+        return recover_epoch(view);
+    }
+    if let Some(decision) = detect_stale_record(view).or_else(|| unverified::track(view)) {
+        return decision;
+    }
+    match &status.phase {
+        Phase::Initializing => reconfigure(view, memory)
+            .or_else(|| start_serving(view))
+            .or_else(|| primary_terminated(view))
+            .unwrap_or_else(|| {
+                let home = &status.home;
+                let activity = view.fresh(home).map_or("its agent is not reporting", |r| r.cause());
+                keep(format!("{home} is initializing the unit: {activity}"))
+            }),
+        Phase::Serving => lost_home(view, memory)
+            .or_else(|| cancel_forced_promotion(view))
+            .or_else(|| reconfigure(view, memory))
+            .or_else(|| begin_move(view))
+            .unwrap_or_else(|| keep("serving")),
+        Phase::Holding { to } => lost_home(view, memory).unwrap_or_else(|| hold(view, memory, to)),
+        Phase::Sealing { to } => seal(view, memory, to),
+        Phase::Electing => elect(view, memory),
+        Phase::Promoting { from } => reconfigure(view, memory)
+            .or_else(|| start_serving(view))
+            .or_else(|| primary_terminated(view))
+            .or_else(|| failed_promotion(view, memory))
+            .unwrap_or_else(|| keep(format!("{} is being promoted (from {from})", status.home))),
+    }
+}

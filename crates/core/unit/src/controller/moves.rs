@@ -1,0 +1,160 @@
+//! The transitions of a planned move: hold requests, drain them, seal the primary.
+
+use dujiang_api::operation::{Move, OperationEvent, OperationState};
+use dujiang_api::report::ReplicaState;
+use dujiang_api::unit::{Phase, UnitStatus};
+use dujiang_api::{DcId, OperationId, UnitId};
+
+use super::change::{Change, Decision, Effect, change, keep};
+use super::failover::fail_over;
+use super::health::unfit_target;
+use super::promotion::{Proof, promote};
+use crate::safety::{self, Rejection, Rule, reject};
+use crate::view::{ControllerState, View};
+
+/// The safety rule that rejects a move to `to` now, if any.
+pub fn move_rejection(view: &View, to: &DcId) -> Option<Rejection> {
+    not_ready(view, to)
+        .map(|reason| reject(Rule::TargetReady, reason))
+        .or_else(|| safety::rejection(view, to))
+}
+
+fn not_ready(view: &View, to: &DcId) -> Option<String> {
+    let (spec, status) = (&view.unit.spec, &view.unit.status);
+    if !spec.replicas.contains(to) {
+        return Some(format!("{to} holds no replica of the unit"));
+    }
+    if status.home == *to {
+        return Some(format!("the unit's home is already {to}"));
+    }
+    if status.phase != Phase::Serving {
+        return Some(format!("the unit is {}", status.phase));
+    }
+    let Some(standbys) = view.home_standbys() else {
+        return Some(format!("no primary is reporting from {}", status.home));
+    };
+    match standbys.get(to) {
+        Some(s) if s.streaming && s.lag_bytes <= view.timing.join_lag_bytes_max => {}
+        Some(s) if !s.streaming => return Some(format!("the replica in {to} is still catching up")),
+        Some(s) => return Some(format!("the replica in {to} lags by {} bytes", s.lag_bytes)),
+        None => return Some(format!("the replica in {to} is not connected to its primary")),
+    }
+    let in_set = status.desired_set().is_some_and(|set| set.required_acks == 0 || set.members.contains(to));
+    if !in_set {
+        return Some(format!("the replica in {to} is not in the sync set"));
+    }
+    if status.claims.len() > 1 {
+        return Some("the sync set is being changed".to_owned());
+    }
+    unfit_target(view, to)
+}
+
+/// Serving → holding, if a move is requested and passes the safety rules.
+pub(super) fn begin_move(view: &View) -> Option<Decision> {
+    let requested = view.requested?;
+    let Move { to, .. } = &requested.spec.parse()?;
+    let id = OperationId::new(requested.metadata.name.clone()).ok()?;
+    let status = view.unit.status.clone();
+    let rejected = move_rejection(view, to);
+    let rules = safety::move_verdicts(view, to, rejected.as_ref());
+    let Some(why) = rejected else {
+        // A promise blocks the promotion, so holding requests now would only lengthen the pause. A newly
+        // started agent counts as having promised.
+        let promised_ms = view.fresh(to).map_or(0, |report| report.promised_ms);
+        if promised_ms > 0 {
+            return Some(keep(format!(
+                "the move to {to} starts when its promise to {} expires",
+                status.home
+            )));
+        }
+        let phase = Phase::Holding { to: to.clone() };
+        let status = UnitStatus { phase, operation: Some(id.clone()), ..status };
+        let reason = format!("{} requested a move to {to}", requested.spec.requested_by);
+        return Some(
+            change(view, status, reason)
+                .record_event(id, None, OperationState::Running)
+                .with_verdicts(rules)
+                .decide(),
+        );
+    };
+    // The unit is unchanged; only the operation records the rejection.
+    let event = OperationEvent {
+        name: "rejected".to_owned(),
+        at: view.wall,
+        epoch: status.epoch,
+        reason: why.to_string(),
+        rules,
+    };
+    let effect = Effect { id, create: None, state: OperationState::Failed, event };
+    Some(Decision::Change(Box::new(Change { status, operations: vec![effect] })))
+}
+
+/// Holding → sealing once every gateway holds and nothing is in flight; → serving if that takes too long.
+pub(super) fn hold(view: &View, memory: &ControllerState, to: &DcId) -> Decision {
+    let status = view.unit.status.clone();
+    let unit = UnitId::new(view.unit.metadata.name.clone());
+    // Unreachable gateways are not waited for. If one is still alive, the epoch check rejects its requests
+    // and it retries them.
+    let alive_ms_max = 2 * view.timing.fresh_ms;
+    let mut waiting = Vec::new();
+    for (dc, seen) in view.gateways.iter().filter(|(_, seen)| seen.age_ms <= alive_ms_max) {
+        let in_flight =
+            unit.as_ref().ok().and_then(|unit| seen.report.in_flight.get(unit)).copied().unwrap_or(0);
+        if seen.report.table < view.unit.metadata.revision {
+            waiting.push(format!("gateway {dc} is not holding requests yet"));
+        } else if in_flight > 0 {
+            waiting.push(format!("{in_flight} requests in flight at gateway {dc}"));
+        }
+    }
+    if waiting.is_empty() {
+        let status = UnitStatus { phase: Phase::Sealing { to: to.clone() }, ..status };
+        let reason = "all gateways are holding requests and none is in flight".to_owned();
+        return change(view, status, reason).update_operation(OperationState::Running).decide();
+    }
+    let waiting = waiting.join(", ");
+    if view.now_ms.saturating_sub(memory.phase_since_ms) <= view.timing.drain_ms_max {
+        return keep(waiting);
+    }
+    let reason = format!("the move was aborted: {waiting} after {} ms", view.timing.drain_ms_max);
+    let mut rollback = change(view, UnitStatus { phase: Phase::Serving, ..status }, reason)
+        .update_operation(OperationState::Failed);
+    rollback.status.operation = None;
+    rollback.decide()
+}
+
+/// Sealing → promoting once the target has replayed past the shutdown checkpoint; → electing if the seal failed.
+pub(super) fn seal(view: &View, memory: &ControllerState, to: &DcId) -> Decision {
+    let home = &view.unit.status.home;
+    let current_report =
+        |dc| view.reports.get(dc).map(|s| &s.report).filter(|r| r.revision >= view.unit.metadata.revision);
+    let overdue = view.now_ms.saturating_sub(memory.phase_since_ms) > view.timing.seal_ms_max;
+    let sealed = match current_report(home).map(|report| &report.state) {
+        Some(ReplicaState::Stopped { sealed: Some(at) }) => *at,
+        Some(ReplicaState::Stopped { sealed: None }) => {
+            return fail_over(view, "the primary did not shut down cleanly".to_owned());
+        }
+        _ if overdue => {
+            let reason = format!("the primary was not sealed within {} ms", view.timing.seal_ms_max);
+            return fail_over(view, reason);
+        }
+        _ => return keep(format!("{home} is being sealed")),
+    };
+    let target = view.fresh(to);
+    let caught_up = target.is_some_and(|r| {
+        let same_timeline = r.position.is_some_and(|p| p.timeline == sealed.timeline);
+        same_timeline && r.replayed.is_some_and(|replayed| replayed > sealed.flushed)
+    });
+    if caught_up {
+        let reason = format!("{to} has replayed the last record of {home} (at {sealed})");
+        let one_home = Rule::OneHome.allows(format!("{home} was sealed and ended at {sealed}"));
+        let rules = vec![one_home, Rule::NothingLost.allows(reason.as_str())];
+        return promote(view, to, reason, Proof::Complete, rules);
+    }
+    if overdue {
+        return fail_over(
+            view,
+            format!("{to} did not receive the last record of {home} (at {sealed}) in time"),
+        );
+    }
+    keep(format!("{to} has yet to replay the last record of {home} (at {sealed})"))
+}

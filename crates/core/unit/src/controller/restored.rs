@@ -1,0 +1,129 @@
+//! Recovers a unit whose record may be stale: restored from a backup, or from a store that lost its last
+//! writes.
+//!
+//! The claims, home and epoch of such a record cannot be trusted. The agents are authoritative: each persists
+//! the highest epoch that it acted on, and promotes only under that epoch.
+//!
+//! The record therefore gets [`UNKNOWN_EPOCH`], which agents ignore and for which no lease is granted. Once
+//! *all* replicas report, an election starts two epochs above the highest one reported; one above could
+//! collide with a lost promotion that reached no agent. The election proves a single claim: every
+//! acknowledged commit is on one of the replicas, or on the primary of that highest epoch. No commit
+//! acknowledged since the backup is lost.
+
+use dujiang_api::operation::{Failover, OperationState};
+use dujiang_api::report::{DataState, ReplicaReport, ReplicaState};
+use dujiang_api::unit::{Claim, Phase, SyncSet, Unit, UnitSpec, UnitStatus};
+use dujiang_api::{DcId, Epoch, Kind as _, OperationId, UnitId};
+use jiff::Timestamp;
+
+use super::change::{Decision, change, keep};
+use crate::view::View;
+
+/// Epoch of a unit whose epoch has to be learned from the agents. No unit ever serves under it.
+pub const UNKNOWN_EPOCH: Epoch = Epoch(0);
+
+/// Resets a possibly stale status, keeping only the last known home and the loss history.
+pub fn mark_stale(spec: &UnitSpec, status: &UnitStatus, reason: String, wall: Timestamp) -> UnitStatus {
+    let recorded_epoch =
+        status.claims.iter().map(|claim| claim.epoch).max().unwrap_or_default().max(status.epoch);
+    UnitStatus {
+        epoch: UNKNOWN_EPOCH,
+        home: status.home.clone(),
+        phase: Phase::Electing,
+        claims: vec![any_replica_claim(spec, recorded_epoch, status.home.clone())],
+        unproven_epoch: status.unproven_epoch,
+        rebuild: None,
+        operation: None,
+        forced: None,
+        last_failover: None,
+        reason,
+        since: wall,
+        conditions: status.conditions.clone(),
+        unverified: status.unverified.clone(),
+    }
+}
+
+/// The claim that every acknowledged commit is on at least one replica. Proving it needs all replicas, or the
+/// epoch's primary.
+fn any_replica_claim(spec: &UnitSpec, epoch: Epoch, primary: DcId) -> Claim {
+    Claim { epoch, primary, set: SyncSet { members: spec.replicas.clone(), required_acks: 1 } }
+}
+
+/// The highest epoch that a replica's agent or its data has seen.
+fn highest_epoch(report: &ReplicaReport) -> Epoch {
+    let led = match report.data {
+        DataState::Present { primary_epoch } => primary_epoch.unwrap_or_default(),
+        DataState::Absent => Epoch(0),
+    };
+    report.epoch_seen.max(led)
+}
+
+/// True if the agent cannot read its replica, which differs from having none.
+fn is_unreadable(report: &ReplicaReport) -> bool {
+    report.data == DataState::Absent && report.state == ReplicaState::Starting
+}
+
+/// Any phase → unknown epoch, if an agent has acted on a higher epoch than the record's. If only the cached
+/// record is stale, the write fails its revision check.
+pub(super) fn detect_stale_record(view: &View) -> Option<Decision> {
+    let status = &view.unit.status;
+    let reports = view.unit.spec.replicas.iter().filter_map(|dc| Some((dc, view.reports.get(dc)?)));
+    let (dc, highest) =
+        reports.map(|(dc, report)| (dc, highest_epoch(&report.report))).max_by_key(|(_, epoch)| *epoch)?;
+    (highest > status.epoch).then(|| {
+        let reason =
+            format!("the record is stale: {dc} has seen epoch {highest}, but it records {}", status.epoch);
+        let next = mark_stale(&view.unit.spec, status, reason.clone(), view.wall);
+        let mut change = change(view, next, reason);
+        if let Some(id) = status.operation.clone() {
+            change = change.record_event(id, None, OperationState::Failed);
+        }
+        change.decide()
+    })
+}
+
+/// Unknown epoch → electing above every reported epoch, or initializing if no replica has data.
+pub(super) fn recover_epoch(view: &View) -> Decision {
+    let (spec, status) = (&view.unit.spec, &view.unit.status);
+    let is_reporting = |dc: &&DcId| view.fresh(dc).is_some_and(|report| !is_unreadable(report));
+    let (reporting, missing): (Vec<&DcId>, Vec<&DcId>) = spec.replicas.iter().partition(is_reporting);
+    if !missing.is_empty() && status.forced.is_none() {
+        let names = missing.iter().map(|dc| dc.as_str()).collect::<Vec<_>>().join(", ");
+        return keep(format!("the record may be stale: {names} must report first"));
+    }
+    let reports = || reporting.iter().filter_map(|dc| Some((*dc, view.fresh(dc)?)));
+    let recorded_epoch = status.claims.iter().map(|claim| claim.epoch).max().unwrap_or_default();
+    let untouched =
+        |report: &ReplicaReport| report.data == DataState::Absent && highest_epoch(report) <= Epoch(1);
+    if recorded_epoch <= Epoch(1) && missing.is_empty() && reports().all(|(_, report)| untouched(report)) {
+        let reason = "no replica has data; initializing the unit".to_owned();
+        return change(view, spec.initial_status(view.wall), reason).decide();
+    }
+    let highest =
+        reports().map(|(_, report)| highest_epoch(report)).max().unwrap_or_default().max(recorded_epoch);
+    let led = |report: &ReplicaReport| match report.data {
+        DataState::Present { primary_epoch } => primary_epoch,
+        DataState::Absent => None,
+    };
+    let leader = reports().filter(|(_, report)| led(report).is_some()).max_by_key(|(_, report)| led(report));
+    let home = leader.map_or_else(|| status.home.clone(), |(dc, _)| dc.clone());
+    let epoch = highest.next().next();
+    let claims = vec![any_replica_claim(spec, highest, home.clone())];
+    let reason = format!("{highest} is the highest epoch any replica has seen; {home} was the last primary");
+    begin_election(view.unit, view, UnitStatus { epoch, home, claims, ..status.clone() }, reason)
+}
+
+fn begin_election(unit: &Unit, view: &View, status: UnitStatus, reason: String) -> Decision {
+    let id = OperationId::new(format!("failover-{}-{}", unit.metadata.name, status.epoch)).ok();
+    let from = status.home.clone();
+    let mut change = change(view, UnitStatus { phase: Phase::Electing, ..status }, reason);
+    // A forced promotion continues under its own operation.
+    if change.status.forced.is_some() {
+        return change.update_operation(OperationState::Running).decide();
+    }
+    if let (Some(id), Ok(unit)) = (id, UnitId::new(unit.metadata.name.clone())) {
+        change.status.operation = Some(id.clone());
+        change = change.record_event(id, Some(Failover { unit, from }), OperationState::Running);
+    }
+    change.decide()
+}

@@ -1,0 +1,49 @@
+//! Suspends synchronous replication for a primary that has lost all its standbys.
+//!
+//! Synchronous commits block indefinitely without a standby. Suspension trades durability for availability,
+//! so it needs four-eyes approval. It ends automatically as soon as a standby streams again (see `sync_set`).
+
+use dujiang_api::unit::{Claim, Durability, Phase, SyncSet, Unit, UnitStatus};
+
+use crate::safety::{Rejection, Rule, reject};
+use crate::view::{View, streaming_of};
+
+/// Checks that synchronous replication may be suspended. `Ok` explains why commits are blocked.
+pub fn check_suspend_sync(view: &View) -> Result<String, Rejection> {
+    let status = &view.unit.status;
+    let home = &status.home;
+    let rejected = |rule, reason: String| Err(reject(rule, reason));
+    if view.unit.spec.durability == Durability::Asynchronous {
+        let reason = "the unit replicates asynchronously".to_owned();
+        return rejected(Rule::OneOperation, reason);
+    }
+    if !matches!(status.phase, Phase::Serving | Phase::Promoting { .. }) {
+        return rejected(Rule::OneOperation, format!("the unit is {}", status.phase));
+    }
+    let Some(standbys) = view.home_standbys() else {
+        return rejected(Rule::TargetReady, format!("no primary is reporting from {home}"));
+    };
+    if status.desired_set().is_none_or(|set| set.required_acks == 0) {
+        return rejected(
+            Rule::OneOperation,
+            format!("synchronous replication is already suspended in {home}"),
+        );
+    }
+    if let Some(other) = streaming_of(standbys).first() {
+        return rejected(
+            Rule::NothingLost,
+            format!("{other} streams from {home}, so commits are not blocked"),
+        );
+    }
+    Ok(format!("no other replica streams from {home}, so commits are blocked"))
+}
+
+/// The status with an added claim that requires no acknowledgements. It is stored before PostgreSQL is
+/// reconfigured.
+pub fn suspend_sync(unit: &Unit) -> UnitStatus {
+    let mut status = unit.status.clone();
+    let set = SyncSet { members: [].into(), required_acks: 0 };
+    status.claims.push(Claim { epoch: status.epoch, primary: status.home.clone(), set });
+    status.reason = format!("operators suspended synchronous replication in {}", status.home);
+    status
+}

@@ -1,0 +1,72 @@
+//! Reconfigures the sync set of a running primary.
+
+use std::collections::BTreeSet;
+
+use dujiang_api::DcId;
+use dujiang_api::report::ReplicaState;
+use dujiang_api::unit::{Claim, SyncSet};
+
+use super::change::{Decision, change_within_phase};
+use super::promotion::required_acks;
+use crate::view::{ControllerState, View, streaming_of};
+
+/// Makes one change to the sync set: streaming standbys join and long-lost members leave. Both sets are
+/// recorded until the primary confirms the new one.
+pub(super) fn reconfigure(view: &View, memory: &ControllerState) -> Option<Decision> {
+    let status = &view.unit.status;
+    let standbys = view.home_standbys()?;
+    let own = status.claims.iter().filter(|c| c.epoch == status.epoch).count();
+    let current = status.desired_set()?.clone();
+    let streaming = streaming_of(standbys);
+    let confirmable = |members: &BTreeSet<DcId>| {
+        streaming.intersection(members).count() >= usize::from(current.required_acks)
+    };
+    // If the standbys needed to confirm the new set are lost, another set with the streaming standbys is
+    // added. Otherwise the unit would block although a standby is available.
+    if own > 1 && (confirmable(&current.members) || confirmed(view, &current)) {
+        return finish_reconfiguration(view, own, &current);
+    }
+    // Suspended synchronous replication resumes as soon as a standby is available.
+    let need = required_acks(view);
+    if current.required_acks == 0 && (need == 0 || own > 1) {
+        return None;
+    }
+    let mut members = current.members.clone();
+    let joining = standbys.iter().filter(|(dc, s)| {
+        view.unit.spec.replicas.contains(*dc) && s.streaming && s.lag_bytes <= view.timing.join_lag_bytes_max
+    });
+    members.extend(joining.map(|(dc, _)| dc.clone()));
+    // Members leave only while enough others stream. Otherwise the record keeps naming the replicas that hold
+    // the commits, and writes block.
+    if own == 1 && confirmable(&members) {
+        members.retain(|dc| memory.lost_for_ms(dc, view.now_ms) <= view.timing.member_lost_ms);
+    }
+    if members == current.members {
+        return None;
+    }
+    let list = members.iter().map(DcId::as_str).collect::<Vec<_>>().join(", ");
+    let reason = format!("the sync set becomes {{{list}}}");
+    let mut status = status.clone();
+    let set = SyncSet { members, required_acks: need };
+    status.claims.push(Claim { epoch: status.epoch, primary: status.home.clone(), set });
+    Some(change_within_phase(status, reason))
+}
+
+/// True if the primary reports the set as confirmed.
+fn confirmed(view: &View, set: &SyncSet) -> bool {
+    let state = view.fresh(&view.unit.status.home).map(|report| &report.state);
+    matches!(state, Some(ReplicaState::Primary { confirmed: Some(confirmed), .. }) if confirmed == set)
+}
+
+/// Drops the older sets of this epoch once the primary has confirmed the newest.
+fn finish_reconfiguration(view: &View, own: usize, current: &SyncSet) -> Option<Decision> {
+    let status = &view.unit.status;
+    if !confirmed(view, current) {
+        return None;
+    }
+    let mut status = status.clone();
+    let first_own = status.claims.len() - own;
+    status.claims.drain(first_own..status.claims.len() - 1);
+    let list = current.members.iter().map(DcId::as_str).collect::<Vec<_>>().join(", ");
+    Some(change_within_phase(status, format!("the sync set is {{{list}}}")))
+}

@@ -1,0 +1,80 @@
+//! Records the intervals in which a primary's commits are not proven to be replicated.
+//!
+//! An interval opens when the home reports an override of synchronous replication. It is removed when the sync set
+//! confirms a later commit, and it is closed and retained if another replica is promoted first.
+
+use dujiang_api::DcId;
+use dujiang_api::report::ReplicaState;
+use dujiang_api::unit::{Phase, UnverifiedInterval};
+
+use super::change::{Decision, change_within_phase};
+use crate::view::View;
+
+/// Closed intervals retained in a unit's record. Older ones remain in the signed evidence.
+const RETAINED_MAX: usize = 16;
+
+/// Opens or removes an interval according to the home's last report.
+pub(super) fn track(view: &View) -> Option<Decision> {
+    let status = &view.unit.status;
+    let report = &view.reports.get(&status.home)?.report;
+    let mut intervals = status.unverified.clone();
+    match (&report.unverified, &report.state) {
+        (Some(new), _) => {
+            let relevant = status.claims.iter().any(|claim| claim.epoch == new.epoch);
+            if relevant && intervals.iter().all(|known| known.epoch != new.epoch) {
+                intervals.push(new.clone());
+            }
+        }
+        (None, ReplicaState::Primary { epoch, confirmed: Some(_), .. })
+            if *epoch == status.epoch && report.revision >= view.unit.metadata.revision =>
+        {
+            intervals.retain(|interval| interval.until.is_some());
+        }
+        _ => {}
+    }
+    (intervals != status.unverified).then(|| {
+        let mut changed = status.clone();
+        changed.unverified = intervals;
+        change_within_phase(changed, status.reason.clone())
+    })
+}
+
+/// The interval whose commits may be missing if an election promotes `to`. It is already closed if an earlier
+/// promotion of the same failover did not complete, in which case its epoch is still claimed.
+pub(super) fn abandoned_by(view: &View, to: &DcId) -> Option<UnverifiedInterval> {
+    let status = &view.unit.status;
+    let interval = status.unverified.iter().find(|interval| match interval.until {
+        None => !holds_commits(view, to, interval),
+        Some(_) => status.claims.iter().any(|claim| claim.epoch == interval.epoch),
+    })?;
+    Some(UnverifiedInterval { until: interval.until.or(Some(view.wall)), ..interval.clone() })
+}
+
+/// The record's intervals after the promotion of `to`. `forced`: operators waived the proof of the claims.
+pub(super) fn after_promotion(view: &View, to: &DcId, forced: bool) -> Vec<UnverifiedInterval> {
+    let status = &view.unit.status;
+    let mut intervals = status.unverified.clone();
+    for open in intervals.iter_mut().filter(|open| open.until.is_none() && !holds_commits(view, to, open)) {
+        open.until = Some(view.wall);
+    }
+    if forced {
+        // The whole epoch supersedes any part of it.
+        intervals.retain(|known| status.claims.iter().all(|claim| claim.epoch != known.epoch));
+        intervals.extend(status.claims.iter().map(|claim| UnverifiedInterval {
+            dc: claim.primary.clone(),
+            epoch: claim.epoch,
+            since: None,
+            until: Some(view.wall),
+            reason: format!("{to} was promoted without proof"),
+        }));
+        intervals.dedup();
+    }
+    intervals.split_off(intervals.len().saturating_sub(RETAINED_MAX))
+}
+
+/// True if `to` has the former primary's entire WAL: it is the target of a planned move, or that primary itself.
+fn holds_commits(view: &View, to: &DcId, interval: &UnverifiedInterval) -> bool {
+    view.unit.status.phase != Phase::Electing
+        || (*to == interval.dc
+            && view.detached().get(to).is_some_and(|replica| replica.primary_epoch >= Some(interval.epoch)))
+}

@@ -1,0 +1,210 @@
+//! Quorum proof of which replicas hold every acknowledged commit, and the choice of the one to promote.
+//!
+//! A commit acknowledged under a claim is on the claim's primary and on W of its N members. Any N - W + 1
+//! members include one that has it (R + W > N). WALs on one timeline are prefixes of each other, so the
+//! longest among them holds all such commits.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dujiang_api::unit::Claim;
+use dujiang_api::{DcId, Epoch, Position};
+
+/// A replica that has stopped streaming and reported its final WAL position.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Detached {
+    /// Its timeline and flush position.
+    pub position: Position,
+    /// The highest epoch under which its data was promoted: that data holds every commit of that epoch and,
+    /// because that promotion was proven, of all epochs before.
+    pub primary_epoch: Option<Epoch>,
+}
+
+/// Why no promotion can be proven.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("commits of epoch {epoch} may be missing: needs {primary}, or {shortfall} more of {}", names(absent))]
+pub struct Unproven {
+    /// The claim's epoch.
+    pub epoch: Epoch,
+    /// The claim's primary.
+    pub primary: DcId,
+    /// How many more of the absent members are needed.
+    pub shortfall: usize,
+    /// Members that have not reported.
+    pub absent: BTreeSet<DcId>,
+}
+
+fn names(set: &BTreeSet<DcId>) -> String {
+    if set.is_empty() {
+        return "no members".to_owned();
+    }
+    set.iter().map(DcId::as_str).collect::<Vec<_>>().join(", ")
+}
+
+/// The read quorum: the number of members among which one holds every commit of the claim.
+fn quorum(claim: &Claim) -> usize {
+    (claim.set.members.len() + 1).saturating_sub(usize::from(claim.set.required_acks))
+}
+
+/// The lowest WAL position proven to hold every acknowledged commit of the claim. `None` if no commit can
+/// have been acknowledged.
+fn floor(claim: &Claim, detached: &BTreeMap<DcId, Detached>) -> Result<Option<Position>, Unproven> {
+    let members = detached.iter().filter(|(dc, _)| claim.set.members.contains(*dc));
+    let by_members = members.clone().map(|(_, d)| d.position).max();
+    if members.count() >= quorum(claim) {
+        return Ok(by_members);
+    }
+    // Without a quorum, a primary of that or a later epoch suffices. Taking the maximum makes the result
+    // independent of iteration order.
+    let owners = detached.values().filter(|d| d.primary_epoch >= Some(claim.epoch));
+    if let Some(position) = owners.map(|d| d.position).max() {
+        return Ok(Some(position));
+    }
+    let present = claim.set.members.iter().filter(|dc| detached.contains_key(*dc)).count();
+    Err(Unproven {
+        epoch: claim.epoch,
+        primary: claim.primary.clone(),
+        shortfall: quorum(claim) - present,
+        absent: claim.set.members.iter().filter(|dc| !detached.contains_key(*dc)).cloned().collect(),
+    })
+}
+
+/// The replicas proven to hold every acknowledged commit of every claim.
+pub fn complete(claims: &[Claim], detached: &BTreeMap<DcId, Detached>) -> Result<BTreeSet<DcId>, Unproven> {
+    let mut floors = Vec::with_capacity(claims.len());
+    for claim in claims {
+        floors.push((claim, floor(claim, detached)?));
+    }
+    let holds_all = |d: &Detached| {
+        floors.iter().all(|(claim, floor)| {
+            d.primary_epoch >= Some(claim.epoch) || floor.is_none_or(|floor| d.position >= floor)
+        })
+    };
+    Ok(detached.iter().filter(|(_, d)| holds_all(d)).map(|(dc, _)| dc.clone()).collect())
+}
+
+/// Chooses among complete, reachable replicas: the current home, else the highest WAL position, else the
+/// first by name.
+pub fn winner(
+    claims: &[Claim],
+    detached: &BTreeMap<DcId, Detached>,
+    reachable: &BTreeSet<DcId>,
+    home: &DcId,
+) -> Result<Option<DcId>, Unproven> {
+    let complete = complete(claims, detached)?;
+    let candidates: Vec<&DcId> = complete.iter().filter(|dc| reachable.contains(*dc)).collect();
+    if candidates.contains(&home) {
+        return Ok(Some(home.clone()));
+    }
+    // max_by_key takes the last of equals; reversed, the first by name.
+    Ok(candidates.into_iter().rev().max_by_key(|dc| detached[*dc].position).cloned())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use dujiang_api::Lsn;
+    use dujiang_api::unit::SyncSet;
+    use proptest::prelude::*;
+
+    fn dc(name: &str) -> DcId {
+        DcId::new(name).unwrap()
+    }
+
+    fn claim(epoch: u64, primary: &str, members: &[&str], need: u8) -> Claim {
+        let members = members.iter().map(|m| dc(m)).collect();
+        Claim { epoch: Epoch(epoch), primary: dc(primary), set: SyncSet { members, required_acks: need } }
+    }
+
+    fn at(timeline: u32, flushed: u64, primary_epoch: Option<u64>) -> Detached {
+        Detached {
+            position: Position { timeline, flushed: Lsn(flushed) },
+            primary_epoch: primary_epoch.map(Epoch),
+        }
+    }
+
+    fn replicas(items: &[(&str, Detached)]) -> BTreeMap<DcId, Detached> {
+        items.iter().map(|(name, d)| (dc(name), *d)).collect()
+    }
+
+    fn names_of(result: Result<BTreeSet<DcId>, Unproven>) -> Option<String> {
+        result.ok().map(|set| set.iter().map(DcId::as_str).collect::<Vec<_>>().join(" "))
+    }
+
+    type Case<'a> = (&'a str, Vec<Claim>, Vec<(&'a str, Detached)>, Option<&'a str>);
+
+    #[test]
+    fn proves_claims_by_quorum() {
+        let any_1_of_bc = claim(1, "a", &["b", "c"], 1);
+        let only_c = claim(1, "a", &["c"], 1);
+        let (b, c) = (("b", at(1, 90, None)), ("c", at(1, 80, None)));
+        let a = ("a", at(1, 99, Some(1)));
+        #[rustfmt::skip]
+        let cases: &[Case] = &[
+            ("both members: the longer log is complete", vec![any_1_of_bc.clone()], vec![b, c], Some("b")),
+            ("one of two members proves nothing", vec![any_1_of_bc.clone()], vec![b], None),
+            ("the only member suffices", vec![only_c.clone()], vec![c], Some("c")),
+            ("not a member: proves nothing", vec![only_c.clone()], vec![b], None),
+            ("the primary's own data suffices", vec![any_1_of_bc.clone()], vec![a], Some("a")),
+            ("with the primary alone, a shorter member is not complete", vec![any_1_of_bc.clone()], vec![a, c], Some("a")),
+            ("with both members the primary's unacknowledged tail is not needed", vec![any_1_of_bc.clone()], vec![a, b, c], Some("a b")),
+            ("while the set changes both must be proven", vec![only_c.clone(), any_1_of_bc.clone()], vec![c], None),
+            ("and both members prove both, but c must not be behind b", vec![only_c.clone(), any_1_of_bc.clone()], vec![b, c], Some("b")),
+            ("a set that could not acknowledge proves itself", vec![claim(1, "a", &[], 1)], vec![c], Some("c")),
+            ("asynchronous: only the primary's data", vec![claim(1, "a", &["b", "c"], 0)], vec![b, c], None),
+            ("a later promotion holds what was before", vec![any_1_of_bc.clone(), claim(2, "b", &["c"], 1)],
+                vec![("b", at(2, 91, Some(2)))], Some("b")),
+            ("a promotion that never happened leaves the older claim", vec![any_1_of_bc.clone(), claim(2, "b", &["c"], 1)], vec![c], None),
+            ("timeline first: a long old log does not win", vec![claim(2, "b", &["a", "c"], 1)],
+                vec![("a", at(1, 999, Some(1))), ("c", at(2, 50, None))], Some("c")),
+        ];
+        for (case, claims, reports, expected) in cases {
+            assert_eq!(names_of(complete(claims, &replicas(reports))).as_deref(), *expected, "{case}");
+        }
+    }
+
+    #[test]
+    fn prefers_home_among_reachable() {
+        let claims = [claim(1, "a", &["b", "c"], 1)];
+        let reports = replicas(&[("a", at(1, 90, Some(1))), ("b", at(1, 90, None)), ("c", at(1, 90, None))]);
+        let reachable = |names: &[&str]| names.iter().map(|n| dc(n)).collect::<BTreeSet<_>>();
+        let win = |names: &[&str]| winner(&claims, &reports, &reachable(names), &dc("a")).unwrap();
+        assert_eq!(win(&["a", "b", "c"]), Some(dc("a")));
+        assert_eq!(win(&["b", "c"]), Some(dc("b")));
+        assert_eq!(win(&[]), None);
+    }
+
+    proptest! {
+        /// For any sync set, flush positions and subset of reporting replicas, a complete replica holds every
+        /// acknowledged commit.
+        #[test]
+        fn complete_replicas_hold_all_commits(
+            flushed in proptest::collection::vec(0_u64..20, 4),
+            members in proptest::collection::btree_set(1_usize..4, 0..4),
+            need in 0_u8..4,
+            visible in proptest::collection::btree_set(0_usize..4, 0..5),
+        ) {
+            // Replica 0 is the primary and has everything: 20 records.
+            let all = ["p", "q", "r", "s"];
+            let mut positions = flushed;
+            positions[0] = 20;
+            let mut of_members: Vec<u64> = members.iter().map(|m| positions[*m]).collect();
+            of_members.sort_unstable_by(|x, y| y.cmp(x));
+            let acknowledged = match usize::from(need) {
+                0 => 20,
+                n if n > of_members.len() => 0,
+                n => of_members[n - 1],
+            };
+            let member_names: Vec<&str> = members.iter().map(|m| all[*m]).collect();
+            let claims = [claim(1, "p", &member_names, need)];
+            let reports: BTreeMap<DcId, Detached> = visible
+                .iter()
+                .map(|i| (dc(all[*i]), at(1, positions[*i], (*i == 0).then_some(1))))
+                .collect();
+            if let Ok(complete) = complete(&claims, &reports) {
+                for name in complete {
+                    prop_assert!(reports[&name].position.flushed.0 >= acknowledged);
+                }
+            }
+        }
+    }
+}

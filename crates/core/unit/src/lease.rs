@@ -1,0 +1,90 @@
+//! Primary leases, and the promises that extend them while the control plane is unreachable.
+//!
+//! An agent requests a lease in its report and counts it from the send time, so it expires at the agent no
+//! later than at the control plane. Times are milliseconds of `CLOCK_BOOTTIME`.
+
+use dujiang_api::protocol::{Lease, PromiseReply, PromiseRequest};
+use dujiang_api::unit::{Phase, Unit};
+use dujiang_api::{DcId, Epoch};
+
+use crate::Timing;
+
+/// True if `dc` may be granted a lease for `epoch`. `unit` must be the committed record, and the caller must
+/// record the grant before responding.
+pub fn may_grant(unit: &Unit, dc: &DcId, epoch: Epoch) -> bool {
+    let runs = matches!(
+        unit.status.phase,
+        Phase::Initializing | Phase::Serving | Phase::Holding { .. } | Phase::Promoting { .. }
+    );
+    runs && unit.status.home == *dc && unit.status.epoch == epoch
+}
+
+/// A lease as its holder sees it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct HeldLease {
+    /// The epoch that it covers.
+    pub epoch: Epoch,
+    /// Expiry time.
+    pub until_ms: u64,
+}
+
+impl HeldLease {
+    /// The lease that follows from a grant whose request was sent at `sent_ms`.
+    pub fn from_grant(lease: Lease, sent_ms: u64) -> Self {
+        Self { epoch: lease.epoch, until_ms: sent_ms + lease.ttl_ms }
+    }
+
+    /// True if it permits acknowledging under that epoch now.
+    pub fn covers(self, epoch: Epoch, now_ms: u64) -> bool {
+        self.epoch == epoch && now_ms < self.until_ms
+    }
+
+    /// The lease with the higher epoch or, within an epoch, the later expiry. A late response never shortens
+    /// a lease.
+    #[must_use]
+    pub fn merge(self, other: Self) -> Self {
+        if (other.epoch, other.until_ms) > (self.epoch, self.until_ms) { other } else { self }
+    }
+}
+
+/// Promises an agent has given about its replica of one unit. Volatile: see [`Promises::after_start`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Promises {
+    until_ms: u64,
+}
+
+impl Promises {
+    /// The state of a restarted agent, which must assume that it has just given the longest possible promise.
+    pub fn after_start(now_ms: u64, timing: &Timing) -> Self {
+        Self { until_ms: now_ms + timing.lease_ms + timing.margin_ms }
+    }
+
+    /// For how much longer the replica must not be promoted.
+    pub fn remaining_ms(self, now_ms: u64) -> u64 {
+        self.until_ms.saturating_sub(now_ms)
+    }
+
+    /// Handles a promise request. Only the home of the current epoch gets one, and not during a cutover. It
+    /// is honoured for an extra margin, which covers clock drift and the requester's guard.
+    pub fn request(
+        &mut self,
+        unit: Option<&Unit>,
+        request: &PromiseRequest,
+        timing: &Timing,
+        now_ms: u64,
+    ) -> PromiseReply {
+        let reject = |reason: &str| PromiseReply { granted: false, reason: reason.to_owned() };
+        let Some(unit) = unit else { return reject("unknown unit") };
+        if unit.status.epoch != request.epoch || unit.status.home != request.dc {
+            return reject("the epoch or home does not match");
+        }
+        if !matches!(unit.status.phase, Phase::Serving | Phase::Holding { .. }) {
+            return reject("the unit's home is changing");
+        }
+        if request.ttl_ms > timing.lease_ms {
+            return reject("the TTL exceeds the lease duration");
+        }
+        self.until_ms = self.until_ms.max(now_ms + request.ttl_ms + timing.margin_ms);
+        PromiseReply { granted: true, reason: String::new() }
+    }
+}

@@ -1,0 +1,284 @@
+//! The named safety rules that are evaluated before every move and failover.
+//!
+//! A move is optional, so any violated rule rejects it. A failover ends an outage, so it is blocked only if
+//! it could lose commits, create a second primary, or not restore service.
+
+use std::fmt;
+
+use dujiang_api::DcId;
+use dujiang_api::operation::Verdict;
+use dujiang_api::rpo::HostStats;
+use dujiang_api::unit::{FailoverPolicy, LastFailover};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::view::View;
+pub use crate::view::{SafetyContext, Serving};
+
+/// Maximum number of concurrent moves. Each one pauses a unit's requests and loads its target.
+pub const MOVES_MAX: usize = 4;
+/// Minimum number of serving data centers for a move.
+pub const SERVING_MIN: usize = 2;
+/// Failovers of a unit within this window count as flapping. Long enough to page an operator.
+pub const FLAPPING_WINDOW_S: i64 = 600;
+/// A gateway is unreachable after two missed reports. This is shorter than a lease plus its margin, so it
+/// never delays a failover.
+const GATEWAY_FRESH_MS: u64 = 2_000;
+/// One-minute load average per CPU, in percent, above which a host is overloaded.
+const LOAD_PERCENT_MAX: u32 = 400;
+/// A move target needs one part in this many of its disk free.
+const DISK_FREE_PART: u64 = 50;
+/// Lower bound of that requirement: what a database writes while an operator is paged.
+const DISK_FREE_MIN: u64 = 64 << 20;
+/// Upper bound of that requirement: the WAL that a primary retains for a disconnected standby.
+const DISK_FREE_ENOUGH: u64 = 1 << 30;
+/// Free space needed for a promotion's WAL segments and first checkpoint.
+const DISK_FREE_FAILOVER: u64 = 16 << 20;
+
+/// A safety rule. Its kebab-case name appears in errors and evidence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Rule {
+    /// No replica is promoted while the old home may still acknowledge commits.
+    OneHome,
+    /// The promoted replica provably holds every acknowledged commit.
+    NothingLost,
+    /// The target of a move is connected, caught up and in the sync set.
+    TargetReady,
+    /// Enough data centers are serving, including the target.
+    ServingMinimum,
+    /// The target has enough connections, CPU and disk.
+    Capacity,
+    /// Only one operation touches a unit at a time.
+    OneOperation,
+    /// At most [`MOVES_MAX`] units move concurrently.
+    MovesAtOnce,
+    /// A unit does not fail over repeatedly within [`FLAPPING_WINDOW_S`].
+    Flapping,
+}
+
+impl Rule {
+    /// The verdict that the rule holds.
+    pub fn allows(self, observation: impl Into<String>) -> Verdict {
+        self.verdict(Some(true), observation)
+    }
+
+    /// The verdict that the rule is violated.
+    pub fn rejects(self, reason: impl Into<String>) -> Verdict {
+        self.verdict(Some(false), reason)
+    }
+
+    /// The verdict that the rule was not evaluated.
+    pub fn not_evaluated(self, reason: impl Into<String>) -> Verdict {
+        self.verdict(None, reason)
+    }
+
+    /// The rule was evaluated and can be neither proven nor refuted.
+    pub fn unknown(self, reason: impl Into<String>) -> Verdict {
+        Verdict { unknown: true, ..self.verdict(None, reason) }
+    }
+
+    fn verdict(self, holds: Option<bool>, detail: impl Into<String>) -> Verdict {
+        Verdict { name: self.to_string(), holds, unknown: false, detail: detail.into() }
+    }
+}
+
+impl fmt::Display for Rule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        // Use the serialized name.
+        self.serialize(f)
+    }
+}
+
+/// A violated safety rule.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Rejection {
+    /// The rule.
+    pub rule: Rule,
+    /// How it is violated.
+    pub reason: String,
+}
+
+impl fmt::Display for Rejection {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.rule, self.reason)
+    }
+}
+
+pub(crate) fn reject(rule: Rule, reason: impl Into<String>) -> Rejection {
+    Rejection { rule, reason: reason.into() }
+}
+
+/// Evaluates the rules for a move whose target replica is ready.
+pub fn rejection(view: &View, to: &DcId) -> Option<Rejection> {
+    let context = view.context;
+    if let Some(operation) = &view.unit.status.operation {
+        return Some(reject(Rule::OneOperation, format!("{operation} is in progress on the unit")));
+    }
+    if context.active_moves >= MOVES_MAX {
+        let reason = format!("{} units are moving; the limit is {MOVES_MAX}", context.active_moves);
+        return Some(reject(Rule::MovesAtOnce, reason));
+    }
+    serving_minimum(context, to).or_else(|| capacity(view, to))
+}
+
+/// The verdicts for a move, in evaluation order. Rules after a rejection are not evaluated.
+pub(crate) fn move_verdicts(view: &View, to: &DcId, rejection: Option<&Rejection>) -> Vec<Verdict> {
+    let context = view.context;
+    let serving = context.serving.as_ref().map_or_else(
+        || "the set of serving data centers is unknown".to_owned(),
+        |serving| {
+            format!(
+                "{} of {} data centers are serving, including {to}",
+                serving.available.len(),
+                serving.total
+            )
+        },
+    );
+    let observation = [
+        (Rule::TargetReady, format!("the replica in {to} is connected, caught up and in the sync set")),
+        (Rule::OneOperation, "no other operation is in progress on the unit".to_owned()),
+        (Rule::MovesAtOnce, format!("{} other units are moving", context.active_moves)),
+        (Rule::ServingMinimum, serving),
+        (Rule::Capacity, describe_capacity(context, to)),
+    ];
+    let end =
+        rejection.and_then(|rejection| observation.iter().position(|(rule, _)| *rule == rejection.rule));
+    let verdict = |(number, (rule, observation)): (usize, (Rule, String))| match rejection {
+        Some(rejection) if Some(number) == end => rule.rejects(rejection.reason.as_str()),
+        Some(rejection) if Some(number) > end => {
+            rule.not_evaluated(format!("already rejected by {}", rejection.rule))
+        }
+        _ => rule.allows(observation),
+    };
+    observation.into_iter().enumerate().map(verdict).collect()
+}
+
+/// Describes a data center's free capacity.
+fn describe_capacity(context: &SafetyContext, dc: &DcId) -> String {
+    context.hosts.get(dc).map_or_else(
+        || format!("no host statistics from {dc}"),
+        |host| {
+            let (free, load) = (host.disk_free_bytes >> 20, host.load_percent);
+            format!("{dc} has {free} MiB of disk free and a load of {load} % per CPU")
+        },
+    )
+}
+
+pub(crate) fn serving_minimum(context: &SafetyContext, to: &DcId) -> Option<Rejection> {
+    let serving = context.serving.as_ref()?;
+    let minimum = SERVING_MIN.min(serving.total);
+    let reason = if serving.available.len() < minimum {
+        format!(
+            "{} of {} data centers are serving; a move needs {minimum}",
+            serving.available.len(),
+            serving.total
+        )
+    } else if serving.available.contains(to) {
+        return None;
+    } else {
+        format!("{to} is not serving: its agent or gateway is unreachable")
+    };
+    Some(reject(Rule::ServingMinimum, reason))
+}
+
+pub(crate) fn capacity(view: &View, to: &DcId) -> Option<Rejection> {
+    let context = view.context;
+    let home = &view.unit.status.home;
+    let rejected = |reason: String| Some(reject(Rule::Capacity, reason));
+    let stats = |dc| context.replica_stats.get(dc).copied().unwrap_or_default();
+    let (used, target) = (stats(home).connections, stats(to));
+    if let (Some(needed), Some(maximum)) = (used, target.connections_max) {
+        let free = maximum.saturating_sub(target.connections.unwrap_or(0));
+        if needed > free {
+            return rejected(format!(
+                "{needed} clients are connected, but {to} has only {free} free connections"
+            ));
+        }
+    }
+    let host = context.hosts.get(to)?;
+    let minimum = required_disk_bytes(host);
+    if host.disk_free_bytes < minimum {
+        let (free, minimum) = (host.disk_free_bytes >> 20, minimum >> 20);
+        return rejected(format!("{to} has {free} MiB of disk free; {minimum} MiB are required"));
+    }
+    // A target about as loaded as the home is acceptable.
+    let busy = context.hosts.get(home).map_or(0, |home| home.load_percent.saturating_mul(3) / 2);
+    if host.load_percent > LOAD_PERCENT_MAX.max(busy) {
+        let load = host.load_percent;
+        return rejected(format!("{to} has a load of {load} % per CPU; the limit is {LOAD_PERCENT_MAX} %"));
+    }
+    None
+}
+
+/// The free disk space that a host requires, in bytes.
+pub fn required_disk_bytes(host: &HostStats) -> u64 {
+    (host.disk_bytes / DISK_FREE_PART).clamp(DISK_FREE_MIN, DISK_FREE_ENOUGH)
+}
+
+/// Evaluates the rules for a failover target. They are weaker than for a move, because degraded service beats
+/// none, unless the unit is [`FailoverPolicy::Strict`].
+pub(crate) fn may_take_over(view: &View, to: &DcId) -> Result<Vec<Verdict>, Rejection> {
+    let full = view.context.hosts.get(to).filter(|host| host.disk_free_bytes < DISK_FREE_FAILOVER);
+    if let Some(host) = full {
+        let free = host.disk_free_bytes >> 20;
+        let reason = format!("{to} has only {free} MiB of disk free and could not write");
+        return Err(reject(Rule::Capacity, reason));
+    }
+    let mut verdicts = vec![Rule::Capacity.allows(describe_capacity(view.context, to))];
+    // Re-electing the home is not a failover.
+    if view.unit.spec.failover == FailoverPolicy::Strict && *to != view.unit.status.home {
+        if let Some(rejection) = capacity(view, to) {
+            return Err(rejection);
+        }
+        if let Some(previous) = recent_failover(view) {
+            let name = &view.unit.metadata.name;
+            let reason =
+                format!("{previous}; run `dujiang unit allow-failover {name}` to allow another failover");
+            return Err(reject(Rule::Flapping, reason));
+        }
+        verdicts.push(Rule::Flapping.allows(no_recent_failover()));
+    }
+    Ok(verdicts)
+}
+
+/// Flap protection for an unreachable home. `Ok` explains why the failover may proceed.
+///
+/// It blocks only if the unit already failed over within the window and the home may still be alive: its
+/// agent is unreachable but its gateway reports. If the primary is known to be down or the whole data center
+/// is unreachable, blocking would only prolong the outage, so the failover proceeds and is counted in
+/// [`LastFailover`].
+pub(crate) fn flapping(view: &View) -> Result<String, Rejection> {
+    let home = &view.unit.status.home;
+    let Some(previous) = recent_failover(view) else { return Ok(no_recent_failover()) };
+    if view.gateways.get(home).is_none_or(|gateway| gateway.age_ms > GATEWAY_FRESH_MS) {
+        return Ok(format!("{previous}, but the gateway of {home} is also unreachable"));
+    }
+    let reason = format!(
+        "{previous}, and the gateway of {home} is still reporting; run `dujiang unit allow-failover {}` to allow another failover",
+        view.unit.metadata.name
+    );
+    Err(reject(Rule::Flapping, reason))
+}
+
+/// Describes the last failover if it is within the window and no operator has acknowledged it.
+fn recent_failover(view: &View) -> Option<String> {
+    let last = view.unit.status.last_failover.as_ref().filter(|last| within_window(last, view.wall))?;
+    let window_min = FLAPPING_WINDOW_S / 60;
+    Some(format!("the unit failed over from {} at {:.0}, less than {window_min} min ago", last.from, last.at))
+}
+
+fn no_recent_failover() -> String {
+    format!("no failover in the last {} min", FLAPPING_WINDOW_S / 60)
+}
+
+/// False if the wall clock has moved backwards, so that a clock error cannot block a failover.
+fn within_window(last: &LastFailover, now: Timestamp) -> bool {
+    (0..FLAPPING_WINDOW_S).contains(&now.duration_since(last.at).as_secs())
+}
+
+/// Updates the flap counter for a failover that changes the home.
+pub(crate) fn record_failover(previous: Option<&LastFailover>, from: &DcId, wall: Timestamp) -> LastFailover {
+    let in_a_row = previous.filter(|last| within_window(last, wall)).map_or(0, |last| last.consecutive);
+    LastFailover { at: wall, from: from.clone(), consecutive: in_a_row.saturating_add(1) }
+}

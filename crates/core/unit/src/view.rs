@@ -1,0 +1,280 @@
+//! The controller's inputs: the unit's record, reports with their age, and state carried between decisions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dujiang_api::operation::Operation;
+use dujiang_api::report::{DataState, GatewayReport, ReplicaReport, ReplicaState, StandbyReport};
+use dujiang_api::rpo::{HostStats, ReplicaStats};
+use dujiang_api::unit::{Phase, Unit};
+use dujiang_api::{DcId, Epoch};
+use jiff::Timestamp;
+
+use crate::Timing;
+use crate::damage::ends_record;
+use crate::election::Detached;
+use crate::leadership::PreviousLeader;
+
+/// Delay after the second failed promotion in a row; it doubles with each further failure.
+const BACKOFF_MIN_MS: u64 = 500;
+/// Upper bound of that delay.
+const BACKOFF_MAX_MS: u64 = 30_000;
+/// A promotion counts as failed if its primary serves for less than this.
+const STABLE_MS: u64 = 2_000;
+/// The same for a primary that ends with a reported error.
+const STABLE_WITH_ERROR_MS: u64 = 60_000;
+
+/// A report and how long ago it arrived.
+#[derive(Debug, Clone)]
+pub struct Observation<R> {
+    /// The latest report.
+    pub report: R,
+    /// Milliseconds since it arrived.
+    pub age_ms: u64,
+}
+
+/// Per-unit state carried between decisions. It is volatile: a new controller assumes the worst case, which
+/// can only delay a decision.
+#[derive(Debug, Clone)]
+pub struct ControllerState {
+    /// When this server last granted a lease, or must assume that one was granted.
+    pub last_grant_ms: u64,
+    /// Bounds on the previous leader's grants.
+    previous_leader: Option<PreviousLeader>,
+    observed_ms: u64,
+    pub(crate) phase_since_ms: u64,
+    phase_of: Option<(Phase, Epoch)>,
+    not_streaming_since_ms: BTreeMap<DcId, u64>,
+    pub(crate) home_stopped_cleanly: bool,
+    /// Consecutive promotions that did not produce a stable primary.
+    pub(crate) failed_promotions: u32,
+    /// When this controller last saw a promotion in progress.
+    promoting_ms: Option<u64>,
+}
+
+impl ControllerState {
+    /// The initial state, which assumes that a predecessor has just granted a lease.
+    pub fn new(now_ms: u64) -> Self {
+        Self {
+            last_grant_ms: now_ms,
+            previous_leader: None,
+            observed_ms: now_ms,
+            phase_since_ms: now_ms,
+            phase_of: None,
+            not_streaming_since_ms: BTreeMap::new(),
+            home_stopped_cleanly: false,
+            failed_promotions: 0,
+            promoting_ms: None,
+        }
+    }
+
+    /// The initial state of a new leader that can bound its predecessor's grants.
+    pub fn after(previous: PreviousLeader, now_ms: u64) -> Self {
+        Self { last_grant_ms: 0, previous_leader: Some(previous), ..Self::new(now_ms) }
+    }
+
+    /// The latest time at which `home` may have been granted a lease.
+    pub(crate) fn granted_ms(&self, home: &DcId) -> u64 {
+        let before_ms = self.previous_leader.as_ref().map_or(0, |previous| previous.granted_ms(home));
+        self.last_grant_ms.max(before_ms)
+    }
+
+    pub(crate) fn observe(&mut self, view: &View) {
+        let status = &view.unit.status;
+        let now_ms = view.now_ms;
+        if now_ms.saturating_sub(self.observed_ms) > view.timing.fresh_ms {
+            // The controller itself was paused, so missing reports prove nothing. Behave as after a restart.
+            self.last_grant_ms = now_ms;
+            self.not_streaming_since_ms.clear();
+        }
+        self.observed_ms = now_ms;
+        if matches!(status.phase, Phase::Promoting { .. }) {
+            self.promoting_ms = Some(now_ms);
+        }
+        let phase = (status.phase.clone(), status.epoch);
+        if self.phase_of.as_ref() != Some(&phase) {
+            if status.phase == Phase::Electing {
+                let failed = self.promotion_failed(view);
+                self.failed_promotions = if failed { self.failed_promotions.saturating_add(1) } else { 0 };
+            }
+            self.phase_of = Some(phase);
+            self.phase_since_ms = now_ms;
+        }
+        if let Some(report) = view.fresh(&status.home)
+            && let ReplicaState::Stopped { sealed } = &report.state
+        {
+            self.home_stopped_cleanly = sealed.is_some();
+        }
+        let streaming = view.home_standbys().map(streaming_of).unwrap_or_default();
+        // A replica that was removed from the spec has to leave the sync set too.
+        let members = status.desired_set().into_iter().flat_map(|set| &set.members);
+        for dc in view.unit.spec.replicas.iter().chain(members) {
+            if streaming.contains(dc) {
+                self.not_streaming_since_ms.remove(dc);
+            } else {
+                self.not_streaming_since_ms.entry(dc.clone()).or_insert(now_ms);
+            }
+        }
+    }
+
+    /// True if the election that has just begun follows the last promotion too soon for it to count as successful.
+    fn promotion_failed(&self, view: &View) -> bool {
+        let has_error = view.fresh(&view.unit.status.home).is_some_and(|report| report.error.is_some());
+        let stable_ms = if has_error { STABLE_WITH_ERROR_MS } else { STABLE_MS };
+        self.promoting_ms.is_some_and(|at_ms| view.now_ms.saturating_sub(at_ms) < stable_ms)
+    }
+
+    /// Minimum duration of the current election. The first retry is immediate.
+    pub(crate) fn backoff_ms(&self) -> u64 {
+        let Some(doublings) = self.failed_promotions.checked_sub(2) else { return 0 };
+        BACKOFF_MIN_MS.saturating_mul(2_u64.saturating_pow(doublings)).min(BACKOFF_MAX_MS)
+    }
+
+    pub(crate) fn lost_for_ms(&self, dc: &DcId, now_ms: u64) -> u64 {
+        self.not_streaming_since_ms.get(dc).map_or(0, |since| now_ms.saturating_sub(*since))
+    }
+}
+
+/// Inputs of a decision about one unit.
+#[derive(Debug, Clone, Copy)]
+pub struct View<'a> {
+    /// The committed record.
+    pub unit: &'a Unit,
+    /// Latest report of each replica's agent about this unit. A missing one is *unknown*.
+    pub reports: &'a BTreeMap<DcId, Observation<ReplicaReport>>,
+    /// Latest report of each gateway.
+    pub gateways: &'a BTreeMap<DcId, Observation<GatewayReport>>,
+    /// The move that is waiting to start, if any.
+    pub requested: Option<&'a Operation>,
+    /// Additional inputs of the safety rules.
+    pub context: &'a SafetyContext,
+    /// Monotonic time in milliseconds.
+    pub now_ms: u64,
+    /// Wall-clock time, for timestamps and flap protection.
+    pub wall: Timestamp,
+    /// Timeouts and thresholds.
+    pub timing: &'a Timing,
+}
+
+impl View<'_> {
+    pub(crate) fn fresh(&self, dc: &DcId) -> Option<&ReplicaReport> {
+        self.reports
+            .get(dc)
+            .filter(|latest| latest.age_ms <= self.timing.fresh_ms)
+            .map(|latest| &latest.report)
+    }
+
+    pub(crate) fn others(&self) -> impl Iterator<Item = &DcId> {
+        self.unit.spec.replicas.iter().filter(|dc| **dc != self.unit.status.home)
+    }
+
+    pub(crate) fn home_standbys(&self) -> Option<&BTreeMap<DcId, StandbyReport>> {
+        match &self.fresh(&self.unit.status.home)?.state {
+            ReplicaState::Primary { epoch, standbys, .. } if *epoch == self.unit.status.epoch => {
+                Some(standbys)
+            }
+            _ => None,
+        }
+    }
+
+    /// Replicas detached under the record's epoch. Their age does not matter: an agent that has detached under
+    /// an epoch never receives under a lower one again.
+    pub(crate) fn detached(&self) -> BTreeMap<DcId, Detached> {
+        let epoch = self.unit.status.epoch;
+        let mut detached = BTreeMap::new();
+        for dc in &self.unit.spec.replicas {
+            let Some(latest) = self.reports.get(dc) else { continue };
+            if let (
+                ReplicaState::Detached { epoch: under },
+                Some(position),
+                DataState::Present { primary_epoch },
+            ) = (&latest.report.state, latest.report.position, &latest.report.data)
+                && *under == epoch
+                && !self.has_lost_wal(&latest.report)
+            {
+                detached.insert(dc.clone(), Detached { position, primary_epoch: *primary_epoch });
+            }
+        }
+        detached
+    }
+
+    /// True if a former primary's own timeline ends before a record that another replica has received. A primary sends only
+    /// flushed WAL, so its files have lost some and prove nothing.
+    pub(crate) fn has_lost_wal(&self, report: &ReplicaReport) -> bool {
+        let (DataState::Present { primary_epoch: Some(led) }, Some(end)) = (&report.data, report.position)
+        else {
+            return false;
+        };
+        let is_ahead = |other: &ReplicaReport| {
+            let Some(at) = other.position.filter(|at| at.timeline == end.timeline) else { return false };
+            other.replayed > Some(end.flushed) || (ends_record(at) && at.flushed > end.flushed)
+        };
+        u64::from(end.timeline) == led.next().0
+            && self.reports.values().any(|latest| is_ahead(&latest.report))
+    }
+
+    /// The proof that the home can no longer acknowledge commits, if there is one. Promotion requires it.
+    pub(crate) fn fenced(&self, memory: &ControllerState) -> Option<&'static str> {
+        self.stopped(memory, self.timing.margin_ms)
+    }
+
+    /// Like [`Self::fenced`] without the clock margin. It suffices to start an election, which overlaps with
+    /// the margin.
+    pub(crate) fn lapsed(&self, memory: &ControllerState) -> Option<&'static str> {
+        self.stopped(memory, 0)
+    }
+
+    fn stopped(&self, memory: &ControllerState, margin_ms: u64) -> Option<&'static str> {
+        let status = &self.unit.status;
+        if let Some(latest) = self.reports.get(&status.home)
+            && latest.report.revision >= self.unit.metadata.revision
+            && surely_not_primary(&latest.report.state)
+        {
+            return Some("its agent reports it as stopped");
+        }
+        let lapse_ms = memory.granted_ms(&status.home) + self.timing.lease_ms + margin_ms;
+        (self.now_ms > lapse_ms).then_some("its lease has expired")
+    }
+
+    pub(crate) fn promised_ms(&self) -> u64 {
+        let promised = |dc| self.fresh(dc).map_or(0, |report| report.promised_ms);
+        self.others().map(promised).max().unwrap_or(0)
+    }
+}
+
+/// True if the state rules out a running primary. `Starting` does not: it only means that the server is
+/// unresponsive.
+pub(crate) fn surely_not_primary(state: &ReplicaState) -> bool {
+    match state {
+        ReplicaState::Primary { .. } | ReplicaState::Starting => false,
+        ReplicaState::Preparing { .. }
+        | ReplicaState::Stopped { .. }
+        | ReplicaState::Detached { .. }
+        | ReplicaState::Following { .. } => true,
+    }
+}
+
+pub(crate) fn streaming_of(standbys: &BTreeMap<DcId, StandbyReport>) -> BTreeSet<DcId> {
+    standbys.iter().filter(|(_, s)| s.streaming).map(|(dc, _)| dc.clone()).collect()
+}
+
+/// Inputs of the safety rules beyond the unit's record and reports. A missing value never causes a rejection.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct SafetyContext {
+    /// Host statistics by data center.
+    pub hosts: BTreeMap<DcId, HostStats>,
+    /// Statistics of the unit's replicas.
+    pub replica_stats: BTreeMap<DcId, ReplicaStats>,
+    /// The data centers whose agent and gateway are reporting, if known.
+    pub serving: Option<Serving>,
+    /// Unfinished moves of other units that precede this unit's.
+    pub active_moves: usize,
+}
+
+/// Availability of the data centers.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Serving {
+    /// The serving data centers.
+    pub available: BTreeSet<DcId>,
+    /// The number of data centers.
+    pub total: usize,
+}

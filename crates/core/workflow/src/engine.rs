@@ -1,0 +1,174 @@
+//! Runs the steps of an operation in order, with timeouts, rollback and resumption after a crash.
+//!
+//! A step is persisted as current before it runs. After a crash it runs again, so steps and undos must be idempotent.
+
+use std::fmt::Display;
+use std::time::Duration;
+
+use dujiang_api::operation::{CurrentStep, Operation, OperationState, OperationStatus};
+use jiff::Timestamp;
+
+/// The declaration of a step. `S` is the workflow's own step enum.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Step<S> {
+    /// Identifies the step to the driver.
+    pub id: S,
+    /// The name stored in `status.step`; unique within the workflow.
+    pub name: &'static str,
+    /// How long the step may keep waiting or retrying. A driver whose step blocks must also apply it to the call.
+    pub timeout: Option<Duration>,
+    /// Marks the point of no return: once this step is current, nothing is undone.
+    pub irreversible: bool,
+}
+
+impl<S: Copy> Step<S> {
+    /// A reversible step without a timeout.
+    pub const fn new(id: S, name: &'static str) -> Self {
+        Self { id, name, timeout: None, irreversible: false }
+    }
+
+    /// Sets the timeout.
+    #[must_use]
+    pub const fn timeout_s(self, seconds: u64) -> Self {
+        Self { timeout: Some(Duration::from_secs(seconds)), ..self }
+    }
+
+    /// Marks this step as the point of no return.
+    #[must_use]
+    pub const fn point_of_no_return(self) -> Self {
+        Self { irreversible: true, ..self }
+    }
+}
+
+/// The result of one attempt at a step.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Progress {
+    /// The step is complete.
+    Done,
+    /// The step must be run again later. Its changes to the operation are saved.
+    Waiting,
+}
+
+/// The side effects of a workflow.
+#[expect(async_fn_in_trait, reason = "drivers need not be Send")]
+pub trait Driver {
+    /// The workflow's step enum.
+    type Step: Copy;
+    /// A failure of a step or of persistence.
+    type Error: Display;
+
+    /// Wall-clock time.
+    fn now(&self) -> Timestamp;
+
+    /// Runs a step. Must be idempotent.
+    async fn run(
+        &mut self,
+        step: &Step<Self::Step>,
+        operation: &mut Operation,
+    ) -> Result<Progress, Self::Error>;
+
+    /// Reverts a step that may have run fully, partly or not at all. Must be idempotent.
+    async fn undo(&mut self, step: &Step<Self::Step>, operation: &mut Operation) -> Result<(), Self::Error>;
+
+    /// Persists the operation, and updates it with any concurrent pause or cancellation.
+    async fn save(&mut self, operation: &mut Operation) -> Result<(), Self::Error>;
+}
+
+/// Starts or resumes an operation and runs it until it finishes, waits, is paused or needs approval.
+///
+/// # Errors
+/// A step's error is returned after all started steps are undone in reverse order and the operation is saved as failed.
+/// Past the point of no return the step instead stays current, to be retried until its timeout. After an error of `undo`
+/// or `save`, reload the operation and call this again.
+pub async fn drive<D: Driver>(
+    steps: &[Step<D::Step>],
+    driver: &mut D,
+    operation: &mut Operation,
+) -> Result<(), D::Error> {
+    let mut result = Ok(());
+    while is_runnable(&operation.status) {
+        let status = &mut operation.status;
+        match (position(steps, status), status.step.clone(), status.abort.clone()) {
+            (_, None, None) => advance(steps, status, driver.now()),
+            (_, None, Some(reason)) => status.fail("failed", reason, driver.now()),
+            (None, Some(current), _) => {
+                let reason = format!("this version has no step {:?}; nothing was undone", current.name);
+                status.fail("failed", reason, driver.now());
+            }
+            (Some(index), Some(current), Some(reason)) if !current.irreversible => {
+                driver.undo(&steps[index], operation).await?;
+                match index.checked_sub(1) {
+                    Some(previous) => enter(steps, previous, &mut operation.status, driver.now()),
+                    None => operation.status.fail("failed", reason, driver.now()),
+                }
+            }
+            (Some(index), Some(current), _) => {
+                let (step, before) = (&steps[index], status.clone());
+                let outcome = driver.run(step, operation).await;
+                let (status, now) = (&mut operation.status, driver.now());
+                match (outcome, step.timeout.filter(|timeout| now >= current.since + *timeout)) {
+                    (Ok(Progress::Done), _) => advance(steps, status, now),
+                    (Ok(Progress::Waiting), None) if *status == before => return Ok(()),
+                    (Ok(Progress::Waiting), None) => return driver.save(operation).await,
+                    (Ok(Progress::Waiting), Some(timeout)) => {
+                        abort(
+                            status,
+                            format!("step {} timed out after {} s", step.name, timeout.as_secs()),
+                            now,
+                        );
+                    }
+                    (Err(error), None) if current.irreversible => return Err(error),
+                    (Err(error), _) => {
+                        abort(status, error.to_string(), now);
+                        result = Err(error);
+                    }
+                }
+            }
+        }
+        driver.save(operation).await?;
+    }
+    result
+}
+
+/// Enters the first step or the next one, or marks the operation as succeeded after the last. An operation that has
+/// finished or must roll back is left unchanged.
+pub fn advance<S>(steps: &[Step<S>], status: &mut OperationStatus, now: Timestamp) {
+    if status.state.is_finished() || (status.abort.is_some() && !is_irreversible(status)) {
+        return;
+    }
+    let next = position(steps, status).map_or(0, |index| index + 1);
+    if next < steps.len() {
+        enter(steps, next, status, now);
+    } else {
+        status.set_state(OperationState::Succeeded);
+    }
+}
+
+/// True from the point of no return on.
+pub(crate) fn is_irreversible(status: &OperationStatus) -> bool {
+    status.step.as_ref().is_some_and(|step| step.irreversible)
+}
+
+fn is_runnable(status: &OperationStatus) -> bool {
+    matches!(status.state, OperationState::Pending | OperationState::Running)
+        && (!status.paused || status.abort.is_some())
+}
+
+fn position<S>(steps: &[Step<S>], status: &OperationStatus) -> Option<usize> {
+    let current = status.step.as_ref()?;
+    steps.iter().position(|step| step.name == current.name)
+}
+
+fn enter<S>(steps: &[Step<S>], index: usize, status: &mut OperationStatus, since: Timestamp) {
+    let irreversible = steps[..=index].iter().any(|step| step.irreversible);
+    status.state = OperationState::Running;
+    status.step = Some(CurrentStep { name: steps[index].name.to_owned(), since, irreversible });
+}
+
+fn abort(status: &mut OperationStatus, reason: String, now: Timestamp) {
+    if is_irreversible(status) {
+        status.fail("failed", format!("{reason}; past the point of no return, so nothing was undone"), now);
+    } else {
+        status.abort.get_or_insert(reason);
+    }
+}

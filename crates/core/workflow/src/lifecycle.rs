@@ -1,0 +1,144 @@
+//! Transitions of an operation that come from outside its steps: request, approval, pause, cancellation and expiry.
+
+use std::time::Duration;
+
+use dujiang_api::operation::{Approval, Operation, OperationSpec, OperationState, OperationStatus};
+use jiff::Timestamp;
+
+use crate::engine::is_irreversible;
+
+/// How long an operation may stay pending. A later start would surprise its requester.
+const START_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// A transition that the operation's state does not allow.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("{0}")]
+pub struct Rejection(String);
+
+fn ensure(allowed: bool, operation: &Operation, problem: &str) -> Result<(), Rejection> {
+    if allowed { Ok(()) } else { Err(Rejection(format!("{} {problem}", operation.name()))) }
+}
+
+fn ensure_awaiting(operation: &Operation) -> Result<(), Rejection> {
+    ensure(operation.status.state == OperationState::Awaiting, operation, "is not awaiting approval")
+}
+
+fn ensure_interruptible(operation: &Operation) -> Result<(), Rejection> {
+    ensure(!operation.status.state.is_finished(), operation, "has finished")?;
+    ensure(
+        !is_irreversible(&operation.status),
+        operation,
+        "is past its point of no return; wait for it to finish",
+    )
+}
+
+/// Creates an operation. With `approval_ttl` it awaits approval for that long; `summary` is what the approver reads.
+pub fn request(
+    name: &str,
+    spec: OperationSpec,
+    summary: &str,
+    approval_ttl: Option<Duration>,
+    now: Timestamp,
+) -> Operation {
+    let approval = approval_ttl.map(|ttl| Approval { data_loss: None, expires_at: now + ttl, by: None });
+    let state = if approval.is_some() { OperationState::Awaiting } else { OperationState::Pending };
+    let mut status = OperationStatus { state, approval, ..OperationStatus::default() };
+    status.log("requested", format!("requested by {}: {summary}", spec.requested_by), now);
+    Operation::new(name, spec, status)
+}
+
+/// Grants four-eyes approval. Fails for the requester and after the approval's deadline.
+pub fn approve(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(), Rejection> {
+    ensure_awaiting(operation)?;
+    let problem = format!("was requested by {by}; another operator must approve it");
+    ensure(operation.spec.requested_by != by, operation, &problem)?;
+    let valid = operation.status.approval.clone().filter(|approval| now < approval.expires_at);
+    ensure(valid.is_some(), operation, "was not approved in time; request it again")?;
+    operation.status.approval = valid.map(|approval| Approval { by: Some(by.to_owned()), ..approval });
+    operation.status.state = OperationState::Pending;
+    operation.status.log("approved", format!("approved by {by}"), now);
+    Ok(())
+}
+
+/// Rejects an operation that awaits approval, or withdraws it if `by` is the requester.
+pub fn reject(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(), Rejection> {
+    ensure_awaiting(operation)?;
+    let event = if operation.spec.requested_by == by { "withdrawn" } else { "rejected" };
+    operation.status.fail(event, format!("{event} by {by}; nothing was changed"), now);
+    Ok(())
+}
+
+/// Cancels an operation before its point of no return. A running one is rolled back by its driver.
+pub fn cancel(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(), Rejection> {
+    ensure_interruptible(operation)?;
+    let (status, reason) = (&mut operation.status, format!("cancelled by {by}"));
+    if status.state != OperationState::Running {
+        status.fail("cancelled", format!("{reason}; nothing was changed"), now);
+    } else if status.abort.is_none() {
+        status.log("cancelling", &reason, now);
+        status.abort = Some(reason);
+    }
+    Ok(())
+}
+
+/// Pauses an approved operation before its point of no return. An attempt in progress is not interrupted.
+pub fn pause(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(), Rejection> {
+    ensure_interruptible(operation)?;
+    ensure(operation.status.state != OperationState::Awaiting, operation, "is awaiting approval")?;
+    ensure(operation.status.abort.is_none(), operation, "is rolling back")?;
+    if !std::mem::replace(&mut operation.status.paused, true) {
+        operation.status.log("paused", format!("paused by {by}"), now);
+    }
+    Ok(())
+}
+
+/// Resumes a paused operation and restarts its step's timeout.
+pub fn resume(operation: &mut Operation, by: &str, now: Timestamp) -> Result<(), Rejection> {
+    ensure(!operation.status.state.is_finished(), operation, "has finished")?;
+    if std::mem::take(&mut operation.status.paused) {
+        operation.status.log("resumed", format!("resumed by {by}"), now);
+        if let Some(step) = &mut operation.status.step {
+            step.since = now;
+        }
+    }
+    Ok(())
+}
+
+/// Fails an operation that was not approved or started in time. Returns true if it did.
+pub fn expire(status: &mut OperationStatus, now: Timestamp) -> bool {
+    let reason = match (status.state, &status.approval, status.events.last()) {
+        (OperationState::Awaiting, Some(approval), _) if now >= approval.expires_at => {
+            format!("not approved by {:.0}", approval.expires_at)
+        }
+        (OperationState::Pending, _, Some(event)) if !status.paused && now >= event.at + START_TIMEOUT => {
+            format!("not started within {} s; check that its executor is running", START_TIMEOUT.as_secs())
+        }
+        _ => return false,
+    };
+    status.fail("expired", reason, now);
+    true
+}
+
+/// Merges the status reported by a remote driver into the stored operation. Idempotent while the operation runs.
+///
+/// The driver cannot change the approval, clear a pause or cancellation, or pass the point of no return despite one.
+pub fn merge(operation: &mut Operation, reported: OperationStatus, now: Timestamp) -> Result<(), Rejection> {
+    ensure(operation.status.state != OperationState::Awaiting, operation, "is awaiting approval")?;
+    ensure(!operation.status.state.is_finished(), operation, "has finished")?;
+    let expired = expire(&mut operation.status.clone(), now) && reported.state != OperationState::Failed;
+    ensure(!expired, operation, "was not started in time; request it again")?;
+    let status = &mut operation.status;
+    let interrupted = status.paused || status.abort.is_some();
+    if !(interrupted && is_irreversible(&reported)) {
+        status.step = reported.step;
+    }
+    status.abort = status.abort.take().or(reported.abort);
+    status.result = reported.result;
+    for event in reported.events {
+        if !status.events.contains(&event) {
+            status.events.push(event);
+        }
+    }
+    status.set_state(reported.state);
+    Ok(())
+}

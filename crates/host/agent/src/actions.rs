@@ -1,0 +1,127 @@
+//! Executes the actions of the agent state machine on a PostgreSQL replica.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dujiang_postgres::{PostgresError, Replica, Upstream, WalCompatibility};
+use dujiang_unit::agent::{Action, PROMOTE, Process};
+use tokio::time::{Instant, sleep};
+
+/// Time for a fast shutdown during a move. Shorter than the controller's seal deadline, so that a failure is
+/// reported before it.
+const SEAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time for a standby to replay its local WAL before a follow attempt fails.
+const POSITION_TIMEOUT: Duration = Duration::from_secs(5);
+const POSITION_POLL: Duration = Duration::from_millis(20);
+
+/// Result of a successful action.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum ActionOutcome {
+    Done,
+    /// The sync set is applied but has too few members to acknowledge commits.
+    Unconfirmed,
+    /// Whether the replica can stream from the upstream.
+    Followed(WalCompatibility),
+}
+
+/// The action's name, for logs and notes.
+pub(crate) fn name(action: &Action) -> &'static str {
+    match action {
+        Action::Init => "init",
+        Action::Clone { .. } => "clone",
+        Action::Rewind { .. } => "rewind",
+        Action::Rebuild { .. } => "rebuild",
+        Action::ResumeReplay => "resume replay",
+        Action::Start => "start",
+        Action::Follow { .. } => "follow",
+        Action::Detach => "detach",
+        Action::Promote { .. } => PROMOTE,
+        Action::SetSync { .. } => "set sync",
+        Action::Open => "open",
+        Action::Seal => "seal",
+        Action::StopNow => "stop",
+    }
+}
+
+/// The name of an action that the state machine must see as in progress.
+pub(crate) fn busy(action: &Action) -> Option<&'static str> {
+    matches!(
+        action,
+        Action::Init
+            | Action::Rebuild { .. }
+            | Action::Clone { .. }
+            | Action::Rewind { .. }
+            | Action::Promote { .. }
+    )
+    .then(|| name(action))
+}
+
+/// True if the action can be cancelled when the unit changes. An interrupted rewind forces a clone, an
+/// interrupted promotion wastes an epoch, and a stop must always complete.
+pub(crate) fn may_cancel(action: &Action) -> bool {
+    match action {
+        Action::Clone { .. }
+        | Action::Rebuild { .. }
+        | Action::ResumeReplay
+        | Action::Start
+        | Action::Follow { .. }
+        | Action::Detach
+        | Action::SetSync { .. }
+        | Action::Open => true,
+        Action::Init | Action::Rewind { .. } | Action::Promote { .. } | Action::Seal | Action::StopNow => {
+            false
+        }
+    }
+}
+
+/// True if the action neither starts nor stops PostgreSQL, so observation can continue.
+pub(crate) fn may_observe(action: &Action) -> bool {
+    matches!(action, Action::SetSync { .. } | Action::Open)
+}
+
+/// Executes an action. `until_ms` is the deadline of the current lease.
+pub(crate) async fn execute(
+    replica: Arc<Replica>,
+    action: Action,
+    upstream: Option<Upstream>,
+    until_ms: u64,
+) -> Result<ActionOutcome, PostgresError> {
+    let source =
+        || upstream.clone().ok_or_else(|| PostgresError::State("the action requires an upstream".to_owned()));
+    match action {
+        Action::Init => replica.init().await?,
+        Action::Clone { .. } => replica.copy_from(&source()?).await?,
+        Action::Rewind { .. } => replica.rewind(&source()?).await?,
+        Action::Rebuild { request, .. } => replica.rebuild(&source()?, request).await?,
+        Action::ResumeReplay => replica.resume_replay().await?,
+        Action::Start => replica.start().await?,
+        Action::Follow { .. } => {
+            wait_for_position(&replica).await?;
+            return replica.follow(&source()?).await.map(ActionOutcome::Followed);
+        }
+        Action::Detach => replica.detach().await?,
+        Action::Promote { epoch, set } => {
+            replica.lease(until_ms).await?;
+            replica.promote(epoch, &set).await?;
+        }
+        Action::SetSync { set } => {
+            let confirmed = replica.set_sync(&set).await?;
+            return Ok(if confirmed { ActionOutcome::Done } else { ActionOutcome::Unconfirmed });
+        }
+        Action::Open => replica.open_admission().await?,
+        Action::Seal => replica.stop_gracefully(SEAL_TIMEOUT).await?,
+        Action::StopNow => replica.stop_now().await?,
+    }
+    Ok(ActionOutcome::Done)
+}
+
+async fn wait_for_position(replica: &Replica) -> Result<(), PostgresError> {
+    let deadline = Instant::now() + POSITION_TIMEOUT;
+    while Instant::now() < deadline {
+        match replica.inspect().await? {
+            Process::Standby { position: None, .. } => sleep(POSITION_POLL).await,
+            _ => return Ok(()),
+        }
+    }
+    Err(PostgresError::Timeout("replay local WAL"))
+}

@@ -1,0 +1,199 @@
+//! The agent's startup, reconciliation loop and graceful shutdown.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dujiang_api::UnitId;
+use dujiang_api::platform::DataCenterSpec;
+use dujiang_api::unit::Unit;
+use dujiang_pki::{AllowedPeers, PlatformSecret, Role};
+use dujiang_postgres::{Installation, ListenMode, Settings, Tuning};
+use dujiang_service::lock;
+use dujiang_unit::Timing;
+use dujiang_unit::restart::RestartState;
+use tokio::sync::{Notify, watch};
+use tokio::task::{JoinHandle, JoinSet};
+use tokio::time::timeout;
+
+use crate::cache::{self, ResourceCache};
+use crate::error::AgentError;
+use crate::instances::Instances;
+use crate::member::Member;
+use crate::options::{Options, mtls_client};
+use crate::reporter::Reporter;
+use crate::shared::Shared;
+use crate::task::{self, TaskContext};
+use crate::{cache_file, jwks, server};
+
+/// Time for all replicas to stop when the data center shuts down.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
+
+/// Runs the agent until `shutdown`, then gracefully stops all processes of the data center.
+///
+/// If the agent is killed instead, they keep running and the next agent adopts them.
+pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result<(), AgentError> {
+    let path = options.data.join("secret");
+    let secret = PlatformSecret::read(&path).map_err(|source| AgentError::Secret(path, source))?;
+    options.create_dirs()?;
+    let installation = Installation::find()?;
+    let local_peers =
+        AllowedPeers::roles(&[Role::Gateway, Role::Telemetry, Role::Application]).within(&options.dc);
+    let probe_client = mtls_client(&options.identity, local_peers)?;
+    let mut shared = Shared::new(options.clone())?;
+    let member =
+        Member::start(&options, Some(mtls_client(&options.identity, AllowedPeers::roles(&[Role::Control]))?));
+
+    let cache_path = options.dir().join("resource-cache.json");
+    let (cache, resources) = watch::channel(cache_file::load(&cache_path));
+    let (renewed, renewals) = watch::channel(0);
+    let (key_cache, keys) = watch::channel(jwks::JwksCache::load(&jwks::cache_file(&options)));
+    let mut background = JoinSet::new();
+    background.spawn(cache::sync(shared.control.clone(), cache));
+    background.spawn(cache_file::persist(cache_path, options.dc.clone(), resources.clone()));
+    background.spawn(Arc::clone(&shared.certificates).run(resources.clone(), renewed));
+    background.spawn(jwks::refresh(options.clone(), shared.control.clone(), resources.clone(), key_cache));
+    match installation.version().await {
+        Ok(version) => drop(shared.versions.insert("postgresql".to_owned(), version)),
+        Err(error) => tracing::warn!(error = error.chain(), "cannot read the PostgreSQL version"),
+    }
+
+    let (shared, report_now, stopped) = (Arc::new(shared), Arc::new(Notify::new()), Arc::new(Notify::new()));
+    let reporter = Reporter::new(shared.clone(), resources.clone());
+    let reporting = tokio::spawn(reporter.run(report_now.clone(), stopped.clone()));
+    let (stop, stopping) = watch::channel(false);
+    let context =
+        TaskContext { timing: Timing::default(), resources: resources.clone(), report_now, stopping };
+    let (instances, tasks) = (Instances::new(options, probe_client, keys), BTreeMap::new());
+    let mut agent =
+        Agent { shared, resources, renewals, context, secret, installation, instances, tasks, serving: None };
+    tokio::select! {
+        () = agent.run() => {}
+        () = shutdown => {}
+    }
+    agent.shut_down(&stop).await;
+    stopped.notify_one();
+    let _ = reporting.await;
+    drop(background);
+    if let Some(member) = member {
+        member.stop().await;
+    }
+    Ok(())
+}
+
+/// Runs a witness until `shutdown`: an etcd member in a data center without other processes.
+pub async fn witness(options: Options, shutdown: impl Future<Output = ()>) -> Result<(), AgentError> {
+    options.create_dirs()?;
+    let member = Member::start(&options, None);
+    shutdown.await;
+    if let Some(member) = member {
+        member.stop().await;
+    }
+    Ok(())
+}
+
+struct Agent {
+    shared: Arc<Shared>,
+    resources: watch::Receiver<ResourceCache>,
+    renewals: watch::Receiver<u64>,
+    context: TaskContext,
+    secret: PlatformSecret,
+    installation: Installation,
+    instances: Instances,
+    tasks: BTreeMap<UnitId, JoinHandle<()>>,
+    serving: Option<JoinHandle<()>>,
+}
+
+impl Agent {
+    async fn run(&mut self) {
+        let interval = Duration::from_millis(self.context.timing.renew_ms);
+        loop {
+            let resources = self.resources.borrow_and_update().clone();
+            if let Some(dc) = resources.data_centers.get(&self.shared.options.dc) {
+                self.serve(&dc.spec);
+                self.reconcile_tasks(&dc.spec, &resources);
+                self.instances.apply(&resources).await;
+            }
+            self.shared.set_instances(self.instances.report());
+            tokio::select! {
+                changed = timeout(interval, self.resources.changed()) => {
+                    if let Ok(Err(_)) = changed {
+                        return;
+                    }
+                }
+                Ok(()) = self.renewals.changed() => {}
+            }
+        }
+    }
+
+    fn serve(&mut self, dc: &DataCenterSpec) {
+        self.serving.get_or_insert_with(|| {
+            tokio::spawn(server::serve(self.shared.clone(), self.resources.clone(), dc.agent_address()))
+        });
+    }
+
+    /// Spawns a task for each unit with a local replica, and removes finished tasks.
+    fn reconcile_tasks(&mut self, dc: &DataCenterSpec, resources: &ResourceCache) {
+        // Replicas cannot start or connect before the database certificate is issued.
+        if !self.shared.options.role_identity_file(Role::Postgres).exists() {
+            return;
+        }
+        let mut handles = lock(&self.shared.handles);
+        self.tasks.retain(|unit, task| {
+            if task.is_finished() {
+                handles.remove(unit);
+            }
+            !task.is_finished()
+        });
+        let local =
+            resources.units.iter().filter(|(_, unit)| unit.spec.replicas.contains(&self.shared.options.dc));
+        for (name, unit) in local {
+            if !self.tasks.contains_key(name) {
+                let (handle, task) = task::spawn(self.settings(dc, name, unit), self.context.clone());
+                handles.insert(name.clone(), handle);
+                self.tasks.insert(name.clone(), task);
+            }
+        }
+    }
+
+    fn settings(&self, dc: &DataCenterSpec, name: &UnitId, unit: &Unit) -> Settings {
+        Settings {
+            unit: name.clone(),
+            dc: self.shared.options.dc.clone(),
+            application: unit.spec.application.clone(),
+            address: dc.database_address(unit.spec.port),
+            listen: ListenMode::Network,
+            dir: self.shared.options.dir().join("units").join(name.as_str()),
+            run: self.shared.options.dir().join("run"),
+            log: self.shared.options.dir().join("log"),
+            identity: self.shared.options.identity.clone(),
+            database_identity: self.shared.options.role_identity_file(Role::Postgres),
+            secret: self.secret.clone(),
+            installation: self.installation.clone(),
+            guard: self.shared.options.program.clone(),
+            env: self.shared.options.env(),
+            tuning: Tuning::of(&unit.spec),
+        }
+    }
+
+    /// Stops the gateway and the applications before the databases that they use.
+    async fn shut_down(&mut self, stop: &watch::Sender<bool>) {
+        tracing::info!("shutting the data center down");
+        for handle in self.shared.handles().values() {
+            *handle.restart() = RestartState::ShuttingDown;
+        }
+        self.shared.preflight.close().await;
+        self.instances.stop().await;
+        self.shared.set_instances(BTreeMap::new());
+        stop.send_replace(true);
+        let tasks = std::mem::take(&mut self.tasks).into_values();
+        if timeout(SHUTDOWN_TIMEOUT, futures_util::future::join_all(tasks)).await.is_err() {
+            tracing::error!(
+                "graceful shutdown timed out; guards will stop the primaries when their leases expire"
+            );
+        }
+        if let Some(serving) = self.serving.take() {
+            serving.abort();
+        }
+    }
+}

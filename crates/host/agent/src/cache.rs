@@ -1,0 +1,128 @@
+//! The agent's cache of data centers, applications and units, kept current by a watch.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use dujiang_api::platform::{Application, ApplicationSpec, DataCenter, DataCenterSpec};
+use dujiang_api::resource::{Deleted, ResourceList};
+use dujiang_api::unit::{Unit, UnitSpec};
+use dujiang_api::{AppId, DcId, Document, Kind, Object, UnitId};
+use dujiang_client::{Client, Error, Event};
+use serde_json::{from_value, json};
+use tokio::sync::watch;
+
+/// The resources as of the last watch event.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct ResourceCache {
+    /// True after the first snapshot. Until then the content comes from the cache file and may be stale or incomplete.
+    pub(crate) synced: bool,
+    pub(crate) units: BTreeMap<UnitId, Arc<Unit>>,
+    pub(crate) data_centers: BTreeMap<DcId, Arc<DataCenter>>,
+    pub(crate) applications: BTreeMap<AppId, Arc<Application>>,
+}
+
+impl ResourceCache {
+    /// An unsynced cache with the given content.
+    pub(crate) fn from_resources(
+        data_centers: Vec<DataCenter>,
+        applications: Vec<Application>,
+        units: Vec<Unit>,
+    ) -> Self {
+        Self {
+            synced: false,
+            units: by_name(units),
+            data_centers: by_name(data_centers),
+            applications: by_name(applications),
+        }
+    }
+
+    /// Applies a watch event. An invalid event changes nothing.
+    fn apply(&mut self, event: &Event) -> Result<(), Error> {
+        match event.name.as_str() {
+            "snapshot" => {
+                let mut fresh = Self { synced: true, ..Self::default() };
+                event.json::<ResourceList>()?.items.iter().try_for_each(|item| fresh.put(item))?;
+                *self = fresh;
+            }
+            "put" => self.put(&event.json()?)?,
+            "delete" => {
+                let Deleted { kind, name, revision } = event.json()?;
+                tracing::info!(kind, name, %revision, "resource deleted");
+                match kind.as_str() {
+                    UnitSpec::KIND => self.units.retain(|id, _| id.as_str() != name),
+                    DataCenterSpec::KIND => self.data_centers.retain(|id, _| id.as_str() != name),
+                    ApplicationSpec::KIND => self.applications.retain(|id, _| id.as_str() != name),
+                    _ => {}
+                }
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    fn put(&mut self, item: &Document) -> Result<(), Error> {
+        let name = json!(item.name());
+        match item.kind.as_ref() {
+            UnitSpec::KIND => drop(self.units.insert(from_value(name)?, Arc::new(item.typed()?))),
+            DataCenterSpec::KIND => {
+                drop(self.data_centers.insert(from_value(name)?, Arc::new(item.typed()?)))
+            }
+            ApplicationSpec::KIND => {
+                drop(self.applications.insert(from_value(name)?, Arc::new(item.typed()?)))
+            }
+            // Skipping the item could make a unit look deleted, which stops its database.
+            kind => return Err(Error::Stream(format!("unexpected kind {kind}"))),
+        }
+        Ok(())
+    }
+}
+
+fn by_name<N: std::str::FromStr + Ord, K: Kind>(items: Vec<Object<K>>) -> BTreeMap<N, Arc<Object<K>>> {
+    items.into_iter().filter_map(|item| Some((item.name().parse().ok()?, Arc::new(item)))).collect()
+}
+
+/// Updates the cache from the control plane forever.
+pub(crate) async fn sync(control: Client, cache: watch::Sender<ResourceCache>) {
+    let apply = |event: Event| {
+        let mut result = Ok(());
+        cache.send_modify(|cache| result = cache.apply(&event));
+        std::future::ready(result)
+    };
+    control.watch_forever("/v1/watch?kinds=units,datacenters,applications", apply).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::fixtures::data_center;
+
+    fn event(name: &str, data: impl serde::Serialize) -> Event {
+        Event { name: name.to_owned(), data: json!(data).to_string() }
+    }
+
+    fn names(cache: &ResourceCache) -> Vec<&str> {
+        cache.data_centers.keys().map(DcId::as_str).collect()
+    }
+
+    #[test]
+    fn applies_snapshot_then_changes() {
+        let mut cache = ResourceCache::default();
+        cache.apply(&event("put", data_center("old"))).unwrap();
+        assert!(!cache.synced);
+        cache
+            .apply(&event("snapshot", json!({"revision": 3, "items": [data_center("a"), data_center("b")]})))
+            .unwrap();
+        assert_eq!((cache.synced, names(&cache)), (true, vec!["a", "b"]));
+        cache.apply(&event("put", data_center("c"))).unwrap();
+        cache.apply(&event("delete", json!({"kind": "DataCenter", "name": "a", "revision": 5}))).unwrap();
+        cache.apply(&event("delete", json!({"kind": "Operation", "name": "b", "revision": 6}))).unwrap();
+        assert_eq!(names(&cache), ["b", "c"]);
+        let before = cache.data_centers.clone();
+        for kind in ["Unit", "Unknown"] {
+            let invalid = DataCenter { kind: kind.into(), ..data_center("x") };
+            assert!(cache.apply(&event("put", &invalid)).is_err());
+            assert!(cache.apply(&event("snapshot", json!({"revision": 7, "items": [invalid]}))).is_err());
+        }
+        assert_eq!(cache.data_centers, before, "invalid events change nothing");
+    }
+}

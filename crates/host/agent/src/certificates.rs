@@ -1,0 +1,198 @@
+//! Obtains and renews the certificates of the data center's processes.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use dujiang_api::dns::DnsSpec;
+use dujiang_api::error::chain;
+use dujiang_api::protocol::{CertificateRequest, CertificatesReply, CertificatesRequest};
+use dujiang_api::{DcId, PlatformId};
+use dujiang_client::{Client, Method};
+use dujiang_pki::{Bundle, Role, SigningRequest, SpiffeId};
+use dujiang_service::metrics::MetricFamily;
+use tokio::sync::watch;
+use tokio::time::sleep;
+
+use crate::cache::ResourceCache;
+use crate::options::{IdentityDir, Options};
+
+/// Short, because processes cannot start before their first certificate.
+const CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Signing takes milliseconds; after this timeout the next server is tried.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Keeps the bundle files current.
+#[derive(Debug)]
+pub(crate) struct CertificateManager {
+    dir: IdentityDir,
+    dc: DcId,
+    platform: PlatformId,
+    /// True if a member of the store runs here.
+    member: bool,
+    control: Client,
+}
+
+impl CertificateManager {
+    pub(crate) fn new(options: &Options, control: Client) -> Self {
+        Self {
+            dir: IdentityDir::of(&options.data, &options.dc),
+            dc: options.dc.clone(),
+            platform: options.identity.name().platform().clone(),
+            member: options.members.contains_key(&options.dc),
+            control,
+        }
+    }
+
+    /// Requests missing and expiring certificates forever. Increments `renewals` after each success.
+    pub(crate) async fn run(
+        self: Arc<Self>,
+        resources: watch::Receiver<ResourceCache>,
+        renewals: watch::Sender<u64>,
+    ) {
+        let mut last_error = String::new();
+        loop {
+            sleep(CHECK_INTERVAL).await;
+            let current = resources.borrow().clone();
+            let required = self.required(&current);
+            let due: Vec<&SpiffeId> = required.iter().filter(|name| self.is_due(name, &current)).collect();
+            if due.is_empty() {
+                continue;
+            }
+            match self.obtain(&due).await {
+                Ok(()) => {
+                    last_error.clear();
+                    renewals.send_modify(|count| *count += 1);
+                }
+                // Retries run four times per second, so each distinct error is logged once.
+                Err(reason) if reason != last_error => {
+                    tracing::warn!(
+                        reason,
+                        "certificate renewal failed; the current certificates stay in use"
+                    );
+                    last_error = reason;
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Expiry and renewal times of the certificates in use.
+    pub(crate) fn metrics(&self, resources: &ResourceCache) -> [MetricFamily; 2] {
+        let mut expiry = MetricFamily::gauge(
+            "dujiang_agent_certificate_expiry_timestamp_seconds",
+            "Unix time at which the certificate expires",
+        );
+        let mut due = MetricFamily::gauge(
+            "dujiang_agent_certificate_renewal_timestamp_seconds",
+            "Unix time at which the certificate is due for renewal",
+        );
+        let seconds =
+            |at: SystemTime| at.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs_f64();
+        for name in self.required(resources) {
+            let file = self.dir.file(&name);
+            let Ok(bundle) = Bundle::read(&file) else { continue };
+            let (Ok(end), Ok(renewal)) = (bundle.not_after(), bundle.renew_at()) else { continue };
+            let identity = file.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+            expiry.add(vec![("identity", identity.clone())], seconds(end));
+            due.add(vec![("identity", identity)], seconds(renewal));
+        }
+        [expiry, due]
+    }
+
+    fn required(&self, resources: &ResourceCache) -> BTreeSet<SpiffeId> {
+        if !resources.data_centers.contains_key(&self.dc) {
+            return BTreeSet::new();
+        }
+        let own = |role| SpiffeId::in_dc(&self.platform, &self.dc, role);
+        let mut required =
+            BTreeSet::from([Role::Agent, Role::Gateway, Role::Telemetry, Role::Postgres].map(own));
+        if self.member {
+            required.insert(own(Role::Store));
+        }
+        let local = resources.applications.iter().filter(|(_, app)| app.spec.data_centers.contains(&self.dc));
+        required.extend(local.map(|(app, _)| SpiffeId::application(&self.platform, &self.dc, app)));
+        required
+    }
+
+    fn is_due(&self, name: &SpiffeId, resources: &ResourceCache) -> bool {
+        let Ok(bundle) = Bundle::read(&self.dir.file(name)) else { return true };
+        // The gateway's certificate must list the applications' current DNS names.
+        if name.role() == Role::Gateway && resources.synced {
+            let required =
+                resources.applications.values().flat_map(|app| &app.spec.dns).flat_map(DnsSpec::host_names);
+            if !bundle.dns_names().is_ok_and(|names| required.eq(names)) {
+                return true;
+            }
+        }
+        bundle.renew_at().map_or(true, |at| at <= SystemTime::now())
+    }
+
+    async fn obtain(&self, due: &[&SpiffeId]) -> Result<(), String> {
+        let keys: Vec<SigningRequest> =
+            due.iter().map(|_| SigningRequest::new()).collect::<Result<_, _>>().map_err(|e| e.to_string())?;
+        let request = |(name, key): (&&SpiffeId, &SigningRequest)| CertificateRequest {
+            name: name.to_string(),
+            request: key.pem().to_owned(),
+        };
+        let body = CertificatesRequest { requests: due.iter().zip(&keys).map(request).collect() };
+        let reply = self.request(&body).await?;
+        if reply.certificates.len() != due.len() {
+            return Err("the response has the wrong number of certificates".to_owned());
+        }
+        for ((name, key), response) in due.iter().zip(&keys).zip(reply.certificates) {
+            let bundle = Bundle::from_response(key, response.certificate, response.ca_certificate);
+            let written = bundle.and_then(|bundle| bundle.write(&self.dir.file(name)));
+            written.map_err(|error| format!("{name}: {error}"))?;
+            tracing::info!(%name, "certificate renewed");
+        }
+        Ok(())
+    }
+
+    /// Tries each server in turn. Unlike other writes, signing is safe to repeat after a timeout.
+    async fn request(&self, body: &CertificatesRequest) -> Result<CertificatesReply, String> {
+        let mut last_error = "no control server is configured".to_owned();
+        for server in self.control.per_endpoint() {
+            match server
+                .request(Method::POST, "/v1/identities")
+                .timeout(RESPONSE_TIMEOUT)
+                .body(body)
+                .json()
+                .await
+            {
+                Ok(reply) => return Ok(reply),
+                Err(error) => last_error = chain(&error),
+            }
+        }
+        Err(last_error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_pki::testing::TestCa;
+
+    use super::*;
+    use crate::fixtures::{data_center, shared};
+
+    #[test]
+    fn metrics_cover_only_certificates_in_use() {
+        const LIFETIME_S: u64 = 1_000;
+        let dir = tempfile::tempdir().unwrap();
+        let ca = TestCa::with_lifetime(LIFETIME_S);
+        let certificates = &shared(&ca, "a", dir.path(), vec![]).certificates;
+        certificates.dir.create().unwrap();
+        // The second certificate belongs to a deleted application.
+        for path in ["dc/a/gateway", "dc/a/application/old"] {
+            ca.bundle(path).write(&certificates.dir.file(&ca.name(path))).unwrap();
+        }
+        let resources = ResourceCache::from_resources(vec![data_center("a")], vec![], vec![]);
+        let families = certificates.metrics(&resources);
+        let [expiry, due] = families.each_ref().map(|family| {
+            let [(labels, seconds)] = family.series() else { panic!("{family:?}") };
+            assert_eq!(labels, &vec![("identity", "gateway".to_owned())]);
+            Duration::from_secs_f64(*seconds)
+        });
+        assert_eq!(expiry.saturating_sub(due).as_secs(), LIFETIME_S / 2);
+    }
+}

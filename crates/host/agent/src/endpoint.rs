@@ -1,0 +1,105 @@
+//! Sends reports to one control server, and detects when that server stalls.
+
+use std::sync::Mutex;
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
+
+use dujiang_api::error::chain;
+use dujiang_api::protocol::{AgentReply, AgentReport};
+use dujiang_client::{Client, Error, Method};
+use dujiang_service::lock;
+use tokio::time::Instant;
+
+/// Leases count from the send time, so a later response would grant almost nothing.
+const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Reports in flight: as many as are sent before the first times out. Each has its own connection, so that
+/// head-of-line blocking cannot cost a lease.
+const REPORTS_MAX: usize = 4;
+/// After two renewal intervals without any response, the watch moves to another server.
+const STALL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// One control server.
+#[derive(Debug)]
+pub(crate) struct Endpoint {
+    /// Has a single endpoint, and therefore never retries.
+    client: Client,
+    in_flight: AtomicUsize,
+    /// Since when a report has been pending without any response.
+    waiting_since: Mutex<Option<Instant>>,
+}
+
+impl Endpoint {
+    pub(crate) fn new(client: Client) -> Self {
+        Self { client, in_flight: AtomicUsize::new(0), waiting_since: Mutex::default() }
+    }
+
+    pub(crate) fn url(&self) -> String {
+        self.client.endpoint().to_owned()
+    }
+
+    /// Reserves a slot for a report, unless too many are in flight.
+    pub(crate) fn try_reserve(&self) -> bool {
+        let increment = |count: usize| (count < REPORTS_MAX).then_some(count + 1);
+        let reserved = self.in_flight.fetch_update(Ordering::AcqRel, Ordering::Acquire, increment).is_ok();
+        if reserved {
+            lock(&self.waiting_since).get_or_insert_with(Instant::now);
+        }
+        reserved
+    }
+
+    /// Sends a report and releases its slot.
+    pub(crate) async fn send_report(&self, report: &AgentReport) -> Result<AgentReply, String> {
+        let request = self.client.request(Method::POST, &format!("/v1/agents/{}/report", report.dc));
+        let result = request.timeout(REPORT_TIMEOUT).body(report).json().await;
+        let others_pending = self.in_flight.fetch_sub(1, Ordering::AcqRel) > 1;
+        match &result {
+            // A later report may have succeeded in the meantime.
+            Err(error) if error.is_timeout() => {}
+            Err(Error::Unreachable { .. }) => self.fail(),
+            // Even an error response shows that the server is alive.
+            _ => *lock(&self.waiting_since) = others_pending.then(Instant::now),
+        }
+        result.map_err(|error| chain(&error))
+    }
+
+    /// Moves the watch to another server if this one has stalled, and returns whether it has.
+    pub(crate) fn check_stalled(&self, now: Instant) -> bool {
+        let stalled = lock(&self.waiting_since)
+            .is_some_and(|since| now.saturating_duration_since(since) > STALL_TIMEOUT);
+        if stalled {
+            self.fail();
+        }
+        stalled
+    }
+
+    fn fail(&self) {
+        *lock(&self.waiting_since) = None;
+        self.client.report_failure();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn endpoint() -> Endpoint {
+        Endpoint::new(Client::with_http(&[], dujiang_pki::plain_http_client().build().unwrap()))
+    }
+
+    #[test]
+    fn limits_reports_in_flight() {
+        let endpoint = endpoint();
+        assert!((0..REPORTS_MAX).all(|_| endpoint.try_reserve()));
+        assert!(!endpoint.try_reserve());
+    }
+
+    #[test]
+    fn detects_stalled_server() {
+        let endpoint = endpoint();
+        assert!(endpoint.try_reserve());
+        assert!(!endpoint.check_stalled(Instant::now()));
+        let later = Instant::now() + STALL_TIMEOUT + Duration::from_millis(1);
+        assert!(endpoint.check_stalled(later));
+        assert!(!endpoint.check_stalled(later), "the timeout restarts with the next report");
+    }
+}

@@ -1,0 +1,40 @@
+//! Resources and agent state for unit tests.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use dujiang_api::platform::DataCenter;
+use dujiang_api::unit::Unit;
+use dujiang_api::{DcId, Kind, Object};
+use dujiang_pki::testing::TestCa;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use crate::options::Options;
+use crate::shared::Shared;
+
+fn resource<K: Kind>(name: &str, spec: Value) -> Object<K> {
+    let spec: K = serde_json::from_value(spec).unwrap();
+    let status = spec.initial_status(Timestamp::UNIX_EPOCH);
+    Object::<K>::new(name, spec, status)
+}
+
+pub(crate) fn data_center(name: &str) -> DataCenter {
+    resource(
+        name,
+        json!({"region": "r", "network": "127.0.11.0/24", "gateway": {"port": 8080, "threads": 1}}),
+    )
+}
+
+pub(crate) fn unit(name: &str, application: &str, home: &str, replicas: &[&str], slots: &[&str]) -> Unit {
+    let spec = json!({"application": application, "home": home, "replicas": replicas, "slots": slots,
+        "durability": "synchronous", "port": 5401});
+    resource(name, spec)
+}
+
+/// The state of an agent without replicas.
+pub(crate) fn shared(ca: &TestCa, dc: &str, data: &Path, control: Vec<String>) -> Arc<Shared> {
+    let identity = ca.identity(&format!("dc/{dc}/agent"));
+    let options = Options::new(DcId::new(dc).unwrap(), control, data.to_owned(), identity).unwrap();
+    Arc::new(Shared::new(options).unwrap())
+}

@@ -1,0 +1,215 @@
+//! State that a replica's task shares with the reporter and the HTTP server: observations, leases and
+//! promises.
+
+use std::sync::{Arc, Mutex, MutexGuard, OnceLock, Weak};
+
+use dujiang_api::health::ReplicaHealth;
+use dujiang_api::protocol::{PromiseReply, PromiseRequest};
+use dujiang_api::report::{DataState, ReplicaReport, ReplicaState};
+use dujiang_api::rpo::ReplicaStats;
+use dujiang_api::{DcId, Epoch, Revision, UnitId};
+use dujiang_postgres::{Replica, Settings, State};
+use dujiang_service::clock::boottime_ms;
+use dujiang_service::lock;
+use dujiang_unit::Timing;
+use dujiang_unit::agent::{self, AgentView, LocalState, Process};
+use dujiang_unit::lease::{HeldLease, Promises};
+use dujiang_unit::restart::RestartState;
+use jiff::{SignedDuration, Timestamp};
+use tokio::sync::mpsc;
+
+use crate::cache::ResourceCache;
+
+/// Capacity of the grant queue. A later grant supersedes earlier ones.
+const GRANTS_MAX: usize = 4;
+/// How long drift stays in reports; the alert `ConfigurationDrift` fires for the same time.
+const DRIFT_REPORTED: SignedDuration = SignedDuration::from_hours(1);
+
+/// Shared view of one replica's task.
+#[derive(Debug)]
+pub(crate) struct ReplicaHandle {
+    pub(crate) dc: DcId,
+    pub(crate) unit: UnitId,
+    settings: Settings,
+    timing: Timing,
+    /// The highest epoch in the state file at startup, if readable. Allows promises before the replica is
+    /// open, which can take longer than a peer's remaining lease.
+    persisted_epoch: Option<Epoch>,
+    observation: Mutex<Observation>,
+    promises: Mutex<Promises>,
+    restart: Mutex<RestartState>,
+    grants: mpsc::Sender<HeldLease>,
+    /// Set once the replica is open. The task owns it.
+    replica: OnceLock<Weak<Replica>>,
+}
+
+/// The latest observation.
+#[derive(Debug, Default)]
+pub(crate) struct Observation {
+    /// True after the first observation attempt.
+    pub(crate) observed: bool,
+    /// `None` until the replica is open.
+    pub(crate) local: Option<LocalState>,
+    /// What the task does or waits for.
+    pub(crate) reason: String,
+    /// The last failure with its root cause.
+    pub(crate) error: Option<String>,
+    /// The lease that the guard has accepted.
+    pub(crate) lease: Option<HeldLease>,
+    /// A primary is unhealthy unless another write probe succeeds by this time.
+    pub(crate) healthy_until_ms: u64,
+    pub(crate) stats: ReplicaStats,
+}
+
+impl ReplicaHandle {
+    /// Returns the handle and the task's receiver of lease grants.
+    pub(crate) fn new(settings: Settings, timing: Timing) -> (Self, mpsc::Receiver<HeldLease>) {
+        let (grants, granted) = mpsc::channel(GRANTS_MAX);
+        let promises = Mutex::new(Promises::after_start(boottime_ms(), &timing));
+        let observed = Mutex::new(Observation {
+            reason: "the agent has just started".to_owned(),
+            ..Observation::default()
+        });
+        let (dc, unit) = (settings.dc.clone(), settings.unit.clone());
+        let persisted_epoch = State::load(&settings.dir).map(|state| state.epoch_seen);
+        let persisted_epoch = persisted_epoch
+            .inspect_err(
+                |error| tracing::warn!(%unit, error = error.chain(), "cannot read the replica's epoch; promises are delayed"),
+            )
+            .ok();
+        let replica = OnceLock::new();
+        (
+            Self {
+                dc,
+                unit,
+                settings,
+                timing,
+                persisted_epoch,
+                observation: observed,
+                promises,
+                restart: Mutex::default(),
+                grants,
+                replica,
+            },
+            granted,
+        )
+    }
+
+    /// Publishes the opened replica for metrics and drift reports.
+    pub(crate) fn set_replica(&self, replica: &Arc<Replica>) {
+        // Each task calls this once.
+        let _ = self.replica.set(Arc::downgrade(replica));
+    }
+
+    /// The replica, if it is open.
+    pub(crate) fn replica(&self) -> Option<Arc<Replica>> {
+        self.replica.get()?.upgrade()
+    }
+
+    /// Locks the replica's restart state.
+    pub(crate) fn restart(&self) -> MutexGuard<'_, RestartState> {
+        lock(&self.restart)
+    }
+
+    /// Replaces the latest observation.
+    pub(crate) fn publish(&self, observed: Observation) {
+        *lock(&self.observation) = observed;
+    }
+
+    pub(crate) fn stats(&self) -> ReplicaStats {
+        lock(&self.observation).stats
+    }
+
+    pub(crate) fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// The last observed state of PostgreSQL.
+    pub(crate) fn process(&self) -> Option<Process> {
+        lock(&self.observation).local.as_ref().map(|local| local.process.clone())
+    }
+
+    /// True after the first observation attempt.
+    pub(crate) fn is_observed(&self) -> bool {
+        lock(&self.observation).observed
+    }
+
+    /// Promises given so far.
+    pub(crate) fn promises(&self) -> Promises {
+        *lock(&self.promises)
+    }
+
+    /// The replica's report, and the epoch whose lease should be renewed.
+    pub(crate) fn report(&self, resources: &ResourceCache) -> (ReplicaReport, Option<Epoch>) {
+        let (mut report, renewal) = self.with_view(resources, |view, reason| match view {
+            Some(view) => (agent::report(&view, reason), agent::renewal(&view)),
+            // Without an observation, "stopped" would be a guess.
+            None => (unknown(reason), None),
+        });
+        report.error.clone_from(&lock(&self.observation).error);
+        if let Some(replica) = self.replica() {
+            report.drift = replica.drift();
+            report.drift.retain(|drift| Timestamp::now().duration_since(drift.at) < DRIFT_REPORTED);
+            report.unverified = replica.unverified();
+        }
+        (report, renewal)
+    }
+
+    /// The epoch and the peers whose promises can extend the lease.
+    pub(crate) fn promise_peers(&self, resources: &ResourceCache) -> Option<(Epoch, Vec<DcId>)> {
+        self.with_view(resources, |view, _| {
+            let view = view?;
+            let epoch = view.unit?.status.epoch;
+            agent::required_promisers(&view).map(|dcs| (epoch, dcs.into_iter().collect()))
+        })
+    }
+
+    /// Forwards a lease grant to the task.
+    pub(crate) fn grant(&self, held: HeldLease) {
+        // If the queue is full, the next grant follows in half a second.
+        let _ = self.grants.try_send(held);
+    }
+
+    /// Handles a peer's promise request.
+    pub(crate) fn promise(&self, resources: &ResourceCache, request: &PromiseRequest) -> PromiseReply {
+        let observed =
+            lock(&self.observation).local.as_ref().map(|local| local.epoch_seen).or(self.persisted_epoch);
+        // A unit from the cache file may be stale, so it is used only if the replica's last epoch is known.
+        let min_epoch = observed.or(resources.synced.then_some(Epoch(0)));
+        let unit = min_epoch.and_then(|min_epoch| {
+            resources.units.get(&self.unit).filter(|unit| unit.status.epoch >= min_epoch)
+        });
+        lock(&self.promises).request(unit.map(AsRef::as_ref), request, &self.timing, boottime_ms())
+    }
+
+    fn with_view<R>(&self, resources: &ResourceCache, read: impl FnOnce(Option<AgentView>, &str) -> R) -> R {
+        let now_ms = boottime_ms();
+        let promises = *lock(&self.promises);
+        let observed = lock(&self.observation);
+        let Some(mut local) = observed.local.clone() else { return read(None, &observed.reason) };
+        local.health.restarting = self.restart().is_restarting(now_ms);
+        if let Process::Primary { healthy, .. } = &mut local.process {
+            *healthy = now_ms < observed.healthy_until_ms;
+        }
+        let unit = resources.units.get(&self.unit).map(AsRef::as_ref);
+        let view = AgentView { dc: &self.dc, unit, local: &local, lease: observed.lease, promises, now_ms };
+        read(Some(view), &observed.reason)
+    }
+}
+
+fn unknown(reason: &str) -> ReplicaReport {
+    ReplicaReport {
+        revision: Revision(0),
+        epoch_seen: Epoch(0),
+        data: DataState::Absent,
+        health: ReplicaHealth::default(),
+        state: ReplicaState::Starting,
+        position: None,
+        replayed: None,
+        promised_ms: 0,
+        note: reason.to_owned(),
+        error: None,
+        drift: Vec::new(),
+        unverified: None,
+    }
+}

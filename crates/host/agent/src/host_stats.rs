@@ -1,0 +1,45 @@
+//! Reads the host's CPU count, load average and disk space.
+
+use std::path::Path;
+
+use dujiang_api::rpo::HostStats;
+use nix::sys::statvfs::statvfs;
+use procfs::{Current as _, LoadAverage};
+
+/// Current statistics, with the disk space of the file system that contains `dir`.
+pub(crate) fn read(dir: &Path) -> Option<HostStats> {
+    let cpus = std::thread::available_parallelism().map_or(1, std::num::NonZero::get).try_into().ok()?;
+    let disk = statvfs(dir).ok()?;
+    Some(HostStats {
+        cpus,
+        load_percent: load_percent(LoadAverage::current().ok()?.one, cpus),
+        disk_free_bytes: disk.blocks_available().saturating_mul(disk.fragment_size()),
+        disk_bytes: disk.blocks().saturating_mul(disk.fragment_size()),
+    })
+}
+
+#[expect(
+    clippy::cast_possible_truncation,
+    clippy::cast_sign_loss,
+    reason = "the load is small and not negative"
+)]
+fn load_percent(load: f32, cpus: u32) -> u32 {
+    (load * 100.0).round() as u32 / cpus
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn load_is_per_cpu() {
+        assert_eq!(load_percent(3.08, 2), 154);
+        assert_eq!(load_percent(0.0, 8), 0);
+    }
+
+    #[test]
+    fn reads_cpus_and_disk() {
+        let host = read(Path::new("/")).unwrap();
+        assert!(host.cpus > 0 && host.disk_bytes > 0);
+    }
+}

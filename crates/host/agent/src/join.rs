@@ -1,0 +1,146 @@
+//! Joins a host to the platform: exchanges a join token for an agent certificate and the platform secret.
+
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use dujiang_api::DcId;
+use dujiang_api::error::chain;
+use dujiang_api::protocol::{JoinReply, JoinRequest};
+use dujiang_client::{Client, Method};
+use dujiang_pki::{Bundle, JoinToken, Role, SigningRequest, SpiffeId};
+use dujiang_service::files;
+use tokio::time::{Instant, sleep};
+
+use crate::options::IdentityDir;
+
+/// Long enough for a leader election.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(60);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Why a host cannot join.
+#[derive(Debug, thiserror::Error)]
+pub enum JoinError {
+    /// The token or the issued certificate is invalid.
+    #[error("invalid token or certificate")]
+    Identity(#[from] dujiang_pki::Error),
+    /// The token is for another data center.
+    #[error("the token {token} is not for {expected}")]
+    WrongDataCenter {
+        /// The token's name.
+        token: SpiffeId,
+        /// The data center being joined.
+        expected: DcId,
+    },
+    /// The token has expired.
+    #[error("the token {0} has expired; create a new one with `dujiang token create`")]
+    Expired(SpiffeId),
+    /// The API client cannot be created.
+    #[error("cannot create the API client")]
+    Client(#[from] dujiang_client::Error),
+    /// A control server rejected the request.
+    #[error("{server} rejected the join request: {problem}")]
+    Rejected {
+        /// Its URL.
+        server: String,
+        /// The server's error.
+        problem: String,
+    },
+    /// No control server accepted or rejected the request.
+    #[error("no control server responded within {} s; last error: {last}", JOIN_TIMEOUT.as_secs())]
+    Timeout {
+        /// The last error.
+        last: String,
+    },
+    /// The certificate has an unexpected SPIFFE ID.
+    #[error("the server issued a certificate for {0}")]
+    WrongIdentity(SpiffeId),
+    /// The certificate and the token have different CAs.
+    #[error("the certificate was not issued by the token's CA")]
+    WrongCa,
+    /// The platform secret cannot be written.
+    #[error("cannot write {}", path.display())]
+    Secret {
+        /// Its file.
+        path: PathBuf,
+        /// The cause.
+        #[source]
+        source: std::io::Error,
+    },
+    /// The certificate directory cannot be created.
+    #[error("cannot create the directory of {}", path.display())]
+    Dir {
+        /// The identity's file.
+        path: PathBuf,
+        /// The cause.
+        #[source]
+        source: std::io::Error,
+    },
+}
+
+/// The path of the agent's certificate bundle within the data directory.
+pub fn identity_file(data: &Path, dc: &DcId, token: &JoinToken) -> PathBuf {
+    IdentityDir::of(data, dc).file(&SpiffeId::in_dc(token.name().platform(), dc, Role::Agent))
+}
+
+/// Generates a key, obtains the agent certificate of `dc`, and writes the bundle to `file` and the platform
+/// secret to `data`. Trusts only control servers signed by the token's CA.
+pub async fn join(
+    token: &JoinToken,
+    dc: &DcId,
+    control: &[String],
+    data: &Path,
+    file: &Path,
+) -> Result<(), JoinError> {
+    let name = token.name();
+    if name.dc() != Some(dc) {
+        return Err(JoinError::WrongDataCenter { token: name.clone(), expected: dc.clone() });
+    }
+    if token.not_after()? <= SystemTime::now() {
+        return Err(JoinError::Expired(name.clone()));
+    }
+    let client = Client::new(control, &token.identity()?)?;
+    let key = SigningRequest::new()?;
+    let reply = send(&client, &JoinRequest { request: key.pem().to_owned() }).await?;
+    let response = reply.certificate;
+    if response.ca_certificate != token.ca_certificate() {
+        return Err(JoinError::WrongCa);
+    }
+    let bundle = Bundle::from_response(&key, response.certificate, response.ca_certificate)?;
+    let agent = SpiffeId::in_dc(name.platform(), dc, Role::Agent);
+    let issued = bundle.name()?;
+    if issued != agent {
+        return Err(JoinError::WrongIdentity(issued));
+    }
+    let dir = |source| JoinError::Dir { path: file.to_owned(), source };
+    files::create_private_dir(files::parent(file)).map_err(dir)?;
+    // The secret is written first, because a host with a certificate never joins again.
+    let secret = data.join("secret");
+    files::write_durably(&secret, reply.secret.0.as_bytes(), files::MODE_SECRET)
+        .map_err(|source| JoinError::Secret { path: secret, source })?;
+    bundle.write(file)?;
+    tracing::info!(token = %name, identity = %agent, "joined");
+    Ok(())
+}
+
+/// Retries until a server accepts or rejects the request, which is idempotent for one key.
+async fn send(client: &Client, body: &JoinRequest) -> Result<JoinReply, JoinError> {
+    let deadline = Instant::now() + JOIN_TIMEOUT;
+    let mut last = "no control server is configured".to_owned();
+    while Instant::now() < deadline {
+        for endpoint in client.per_endpoint() {
+            let server = endpoint.endpoint().to_owned();
+            match endpoint.request(Method::POST, "/v1/join").timeout(REQUEST_TIMEOUT).body(body).json().await
+            {
+                Ok(reply) => return Ok(reply),
+                // The server is unreachable, is not the leader, or does not know the outcome.
+                Err(error) if matches!(error.status(), None | Some(503 | 504)) => {
+                    last = format!("{server}: {}", chain(&error))
+                }
+                Err(error) => return Err(JoinError::Rejected { server, problem: error.to_string() }),
+            }
+        }
+        sleep(RETRY_DELAY).await;
+    }
+    Err(JoinError::Timeout { last })
+}

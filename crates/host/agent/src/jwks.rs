@@ -1,0 +1,245 @@
+//! Fetches the token signing keys (JWKS) of each application's issuer and caches them on disk.
+//!
+//! Cached keys do not expire: an outage of the control plane or of the OIDC provider must not stop traffic. They are
+//! discarded as soon as the application names another issuer.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, SystemTime};
+
+use dujiang_api::auth::{AuthSpec, Jwks, is_loopback_url, platform_issuer};
+use dujiang_api::error::chain;
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::units_file::TrustedIssuer;
+use dujiang_api::{AppId, PlatformId};
+use dujiang_client::Client;
+use dujiang_pki::{anonymous_http_client, plain_http_client};
+use dujiang_service::files;
+use dujiang_service::metrics::MetricFamily;
+use futures_util::future::join_all;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use tokio::sync::watch;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, timeout_at};
+
+use crate::cache::ResourceCache;
+use crate::options::Options;
+
+/// Bounds the time until a new key is accepted and a withdrawn key is rejected.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(60);
+/// First delay after a failed refresh. It doubles up to [`REFRESH_INTERVAL`].
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+const DOCUMENT_BYTES_MAX: usize = 256 << 10;
+
+/// The key sets by issuer, so that one issuer's keys can never verify another's tokens.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub(crate) struct JwksCache(BTreeMap<String, CacheEntry>);
+
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+struct CacheEntry {
+    jwks: Jwks,
+    /// Unix time of the last successful refresh, in seconds; 0 if there was none.
+    refreshed_at: f64,
+    /// Cause of the failure of the last refresh.
+    error: Option<String>,
+}
+
+fn issuer_of(platform: &PlatformId, spec: &ApplicationSpec) -> String {
+    spec.auth.as_ref().map_or_else(|| platform_issuer(platform), |auth| auth.issuer.clone())
+}
+
+/// The cache file of an agent's data center.
+pub(crate) fn cache_file(options: &Options) -> PathBuf {
+    options.dir().join("jwks.json")
+}
+
+impl JwksCache {
+    /// Reads the cache file. A missing or damaged file is an empty cache.
+    pub(crate) fn load(path: &Path) -> Self {
+        let cache = files::read_json(path).inspect_err(|error| {
+            tracing::warn!(path = %path.display(), %error, "cannot read the JWKS cache");
+        });
+        cache.ok().flatten().unwrap_or_default()
+    }
+
+    /// The application's issuer; `None` until the first attempt to fetch its keys has finished.
+    pub(crate) fn trusted(
+        &self,
+        platform: &PlatformId,
+        name: &AppId,
+        spec: &ApplicationSpec,
+    ) -> Option<TrustedIssuer> {
+        let issuer = issuer_of(platform, spec);
+        let jwks = self.0.get(&issuer)?.jwks.clone();
+        let audience = spec.auth.as_ref().map_or_else(|| name.to_string(), |auth| auth.audience.clone());
+        Some(TrustedIssuer { issuer, audience, jwks })
+    }
+
+    /// The reason why the application has no keys and therefore rejects every token.
+    pub(crate) fn missing_keys(&self, platform: &PlatformId, spec: &ApplicationSpec) -> Option<String> {
+        let issuer = issuer_of(platform, spec);
+        let cause = match self.0.get(&issuer) {
+            Some(entry) if !entry.jwks.keys.is_empty() => return None,
+            Some(entry) => entry.error.as_deref().unwrap_or("it is disabled in production; set spec.auth"),
+            None => "not fetched yet",
+        };
+        Some(format!("no token signing keys from {issuer}: {cause}"))
+    }
+
+    /// The time of each issuer's last successful refresh.
+    pub(crate) fn metric(&self) -> MetricFamily {
+        let mut metric = MetricFamily::gauge(
+            "dujiang_agent_jwks_refresh_timestamp_seconds",
+            "Unix time of the last successful refresh of an issuer's token signing keys",
+        );
+        for (issuer, entry) in &self.0 {
+            metric.add(vec![("issuer", issuer.clone())], entry.refreshed_at);
+        }
+        metric
+    }
+
+    fn record(&mut self, issuer: &str, result: Result<Jwks, String>) {
+        let entry = self.0.entry(issuer.to_owned()).or_default();
+        match result {
+            Ok(jwks) => {
+                let refreshed_at = SystemTime::UNIX_EPOCH.elapsed().unwrap_or_default().as_secs_f64();
+                *entry = CacheEntry { jwks, refreshed_at, error: None };
+            }
+            Err(error) => {
+                tracing::warn!(issuer, error, cached_keys = entry.jwks.keys.len(), "JWKS refresh failed");
+                entry.error = Some(error);
+            }
+        }
+    }
+}
+
+/// Refreshes the cache periodically, and immediately when an application's issuer changes.
+pub(crate) async fn refresh(
+    options: Options,
+    control: Client,
+    mut receiver: watch::Receiver<ResourceCache>,
+    cache: watch::Sender<JwksCache>,
+) {
+    let platform = options.identity.name().platform();
+    let issuers_in = |resources: &ResourceCache| -> BTreeMap<String, Option<AuthSpec>> {
+        let local = resources.applications.values().filter(|app| app.spec.data_centers.contains(&options.dc));
+        local.map(|app| (issuer_of(platform, &app.spec), app.spec.auth.clone())).collect()
+    };
+    let mut retry_delay = RETRY_DELAY;
+    loop {
+        let current = receiver.borrow().clone();
+        let issuers = issuers_in(&current);
+        if current.synced {
+            cache.send_modify(|cache| cache.0.retain(|issuer, _| issuers.contains_key(issuer)));
+        }
+        let (options, control, cache) = (&options, &control, &cache);
+        let mut refreshes = Vec::new();
+        for (issuer, auth) in &issuers {
+            refreshes.push(async move {
+                let result = match auth {
+                    Some(auth) => fetch_from_provider(auth).await,
+                    None => control.get("/v1/jwks").await.map_err(|error| chain(&error)),
+                };
+                let succeeded = result.is_ok();
+                cache.send_modify(|cache| cache.record(issuer, result));
+                succeeded
+            });
+        }
+        let failed = join_all(refreshes).await.contains(&false);
+        let (path, snapshot) = (cache_file(options), cache.borrow().clone());
+        if let Ok(Err(error)) = spawn_blocking(move || files::write_json(&path, &snapshot)).await {
+            tracing::error!(%error, "cannot write the JWKS cache");
+        }
+        let due = Instant::now() + if failed { retry_delay } else { REFRESH_INTERVAL };
+        retry_delay = if failed { REFRESH_INTERVAL.min(retry_delay * 2) } else { RETRY_DELAY };
+        let changed = receiver.wait_for(|new| new.synced != current.synced || issuers_in(new) != issuers);
+        if let Ok(Err(_)) = timeout_at(due, changed).await {
+            return;
+        }
+    }
+}
+
+/// Finds and fetches the keys as in OIDC Discovery 1.0, section 4.
+async fn fetch_from_provider(auth: &AuthSpec) -> Result<Jwks, String> {
+    let is_local = is_loopback_url(&auth.issuer);
+    let client = match auth.ca_file.as_ref().filter(|_| !is_local) {
+        Some(file) => {
+            let ca = tokio::fs::read_to_string(file).await.map_err(|error| format!("{file}: {error}"))?;
+            anonymous_http_client(&ca).map_err(|error| format!("{file}: {error}"))?
+        }
+        None => plain_http_client().https_only(!is_local),
+    };
+    let client = client.redirect(reqwest::redirect::Policy::none()).build().map_err(|error| chain(&error))?;
+    let url = format!("{}/.well-known/openid-configuration", auth.issuer.trim_end_matches('/'));
+    let discovery = get(&client, &url).await?;
+    if discovery["issuer"] != auth.issuer.as_str() {
+        return Err(format!("{url} names the issuer {}; correct spec.auth.issuer", discovery["issuer"]));
+    }
+    let jwks_uri = discovery["jwks_uri"].as_str().filter(|uri| !is_local || is_loopback_url(uri));
+    let jwks_uri = jwks_uri.ok_or_else(|| format!("{url} has no usable jwks_uri"))?;
+    let jwks = get_jwks(&client, jwks_uri).await?;
+    if jwks.keys.is_empty() { Err(format!("{jwks_uri} lists no keys")) } else { Ok(jwks) }
+}
+
+async fn get_jwks(client: &reqwest::Client, url: &str) -> Result<Jwks, String> {
+    serde_json::from_value(get(client, url).await?).map_err(|error| format!("{url} is not a JWKS: {error}"))
+}
+
+async fn get(client: &reqwest::Client, url: &str) -> Result<Value, String> {
+    let response = client.get(url).timeout(REQUEST_TIMEOUT).send().await;
+    let mut response =
+        response.and_then(reqwest::Response::error_for_status).map_err(|error| chain(&error))?;
+    let mut body = Vec::new();
+    while let Some(chunk) = response.chunk().await.map_err(|error| chain(&error))? {
+        body.extend_from_slice(&chunk);
+        if body.len() > DOCUMENT_BYTES_MAX {
+            return Err(format!("{url} is larger than {DOCUMENT_BYTES_MAX} bytes"));
+        }
+    }
+    serde_json::from_slice(&body).map_err(|error| format!("{url} is not JSON: {error}"))
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_pki::testing::TestProvider;
+    use serde_json::json;
+
+    use super::*;
+
+    fn application(issuer: Option<&str>) -> ApplicationSpec {
+        let auth = issuer.map(|issuer| json!({"issuer": issuer, "audience": "core"}));
+        let spec = json!({"command": "p", "data_centers": [], "instances": 1, "port": 9000, "routes": [], "auth": auth});
+        serde_json::from_value(spec).unwrap()
+    }
+
+    #[test]
+    fn keeps_keys_until_rotation_or_issuer_change() {
+        let (platform, shop) = (PlatformId::new("p").unwrap(), AppId::new("shop").unwrap());
+        let (local, external) = (application(None), application(Some("https://login")));
+        let keys = |kid: &str| Jwks { keys: vec![json!({"kid": kid})] };
+        let mut cache = JwksCache::default();
+        for (result, expected) in
+            [(Ok(keys("a")), "a"), (Err("timeout".to_owned()), "a"), (Ok(keys("b")), "b")]
+        {
+            cache.record("urn:dujiang:p", result);
+            assert_eq!(cache.trusted(&platform, &shop, &local).unwrap().jwks, keys(expected));
+            assert_eq!(cache.missing_keys(&platform, &local), None);
+        }
+        assert_eq!(cache.trusted(&platform, &shop, &external), None);
+        cache.record("https://login", Err("timeout".to_owned()));
+        assert_eq!(cache.trusted(&platform, &shop, &external).unwrap().jwks, Jwks::default());
+        let cause = cache.missing_keys(&platform, &external).unwrap();
+        assert_eq!(cause, "no token signing keys from https://login: timeout");
+    }
+
+    #[tokio::test]
+    async fn discovery_requires_the_exact_issuer() {
+        let provider = TestProvider::start().await;
+        let auth = |issuer| AuthSpec { issuer, ..AuthSpec::default() };
+        assert_eq!(fetch_from_provider(&auth(provider.url.clone())).await, Ok(provider.issuer.jwks()));
+        let error = fetch_from_provider(&auth(format!("{}/", provider.url))).await.unwrap_err();
+        assert!(error.contains("correct spec.auth.issuer"), "{error}");
+    }
+}

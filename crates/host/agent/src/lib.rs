@@ -1,0 +1,34 @@
+//! The host agent: watches the control plane, runs its data center's databases and processes, and reports their state.
+//!
+//! [`run`] starts the agent, [`witness`] runs only an etcd member, and [`join()`] enrolls a new host.
+
+mod actions;
+mod agent;
+mod cache;
+mod cache_file;
+mod certificates;
+mod endpoint;
+mod error;
+#[cfg(test)]
+mod fixtures;
+mod handle;
+mod host_stats;
+mod instances;
+mod join;
+mod jwks;
+mod member;
+mod metrics;
+mod options;
+mod preflight;
+mod preflight_runner;
+mod reporter;
+mod server;
+mod shared;
+mod task;
+mod units_file;
+
+pub use agent::{run, witness};
+pub use error::AgentError;
+pub use join::{JoinError, identity_file, join};
+pub use member::{ETCD, peer_url};
+pub use options::{IdentityDir, Options};

@@ -1,0 +1,117 @@
+//! The agent's configuration, and the layout of its data center's directory.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use dujiang_api::DcId;
+use dujiang_pki::{AllowedPeers, Identity, Role, SpiffeId, http_client};
+use dujiang_service::files;
+use dujiang_service::process::{Priority, Spec};
+
+use crate::error::AgentError;
+
+/// Allows for one SYN retransmission, which takes a second, and the TLS handshake.
+const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
+
+/// The agent's configuration.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// The local data center.
+    pub dc: DcId,
+    /// Base URLs of the control servers, nearest first. All receive reports; one at a time is watched.
+    pub control: Vec<String>,
+    /// The address of each member of a replicated control plane. The agent runs the local one, if there is one.
+    pub members: BTreeMap<DcId, IpAddr>,
+    /// The console's TLS certificate, for the local control server.
+    pub console_certificate: Option<PathBuf>,
+    /// The platform's data directory.
+    pub data: PathBuf,
+    /// The agent's TLS identity.
+    pub identity: Identity,
+    /// The `dujiang` executable, which runs the gateway, the collector and the guards.
+    pub program: PathBuf,
+}
+
+impl Options {
+    /// Options without control plane members, with the current executable as `dujiang`.
+    pub fn new(dc: DcId, control: Vec<String>, data: PathBuf, identity: Identity) -> io::Result<Self> {
+        let program = std::env::current_exe()?;
+        Ok(Self { dc, control, members: BTreeMap::new(), console_certificate: None, data, identity, program })
+    }
+
+    /// The data center's directory.
+    pub(crate) fn dir(&self) -> PathBuf {
+        self.data.join("dc").join(self.dc.as_str())
+    }
+
+    pub(crate) fn create_dirs(&self) -> Result<(), AgentError> {
+        for path in ["run", "log", "units", "gateway"].map(|name| self.dir().join(name)) {
+            std::fs::create_dir_all(&path).map_err(|source| AgentError::Dir(path, source))?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn identity_file(&self, name: &SpiffeId) -> PathBuf {
+        IdentityDir::of(&self.data, &self.dc).file(name)
+    }
+
+    /// The certificate bundle of a local role.
+    pub(crate) fn role_identity_file(&self, role: Role) -> PathBuf {
+        self.identity_file(&SpiffeId::in_dc(self.identity.name().platform(), &self.dc, role))
+    }
+
+    /// Variables of every child process, by which drills find a data center's processes.
+    pub(crate) fn env(&self) -> BTreeMap<String, String> {
+        BTreeMap::from([
+            ("DUJIANG_DATA".to_owned(), self.data.display().to_string()),
+            ("DUJIANG_DC".to_owned(), self.dc.to_string()),
+        ])
+    }
+
+    /// The spec of a child process, with its log and record at the standard paths.
+    pub(crate) fn process(
+        &self,
+        name: &str,
+        program: PathBuf,
+        args: Vec<String>,
+        ready: String,
+        priority: Priority,
+    ) -> Spec {
+        let (dir, env) = (self.dir(), self.env());
+        let (log, record) = (dir.join(format!("log/{name}.log")), dir.join(format!("run/{name}.json")));
+        Spec { name: name.to_owned(), program, args, env, dir, log, record, ready: Some(ready), priority }
+    }
+}
+
+pub(crate) fn mtls_client(identity: &Identity, allowed: AllowedPeers) -> Result<reqwest::Client, AgentError> {
+    Ok(http_client(identity, allowed)?.connect_timeout(CONNECT_TIMEOUT).build()?)
+}
+
+/// The directory with a data center's certificate bundles.
+#[derive(Debug, Clone)]
+pub struct IdentityDir(PathBuf);
+
+impl IdentityDir {
+    /// The directory of `dc` within the data directory `data`.
+    pub fn of(data: &Path, dc: &DcId) -> Self {
+        Self(data.join("dc").join(dc.as_str()).join("identity"))
+    }
+
+    /// Creates the directory with mode 0700. Its ancestors stay accessible to PostgreSQL's user.
+    pub fn create(&self) -> io::Result<()> {
+        std::fs::create_dir_all(files::parent(&self.0))?;
+        files::create_private_dir(&self.0)
+    }
+
+    /// The bundle file of an identity.
+    pub fn file(&self, name: &SpiffeId) -> PathBuf {
+        let file = match name.subject() {
+            Some(subject) => format!("{}-{subject}.pem", name.role()),
+            None => format!("{}.pem", name.role()),
+        };
+        self.0.join(file)
+    }
+}

@@ -1,0 +1,234 @@
+//! Preflight checks: verifies the certificates that a failover needs, and promotes a disposable copy of the
+//! standby.
+//!
+//! Checks run one at a time, once per request, and never modify or block the replica.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::{Duration, SystemTime};
+
+use dujiang_api::UnitId;
+use dujiang_api::platform::DataCenterSpec;
+use dujiang_api::readiness::{CertificateStatus, Findings, PreflightCheck, TestPromotion};
+use dujiang_api::unit::Unit;
+use dujiang_pki::{AllowedPeers, Connector, Error, Peer, Role};
+use dujiang_postgres::{PostgresError, Settings, test_promotion};
+use dujiang_unit::readiness::may_test_promote;
+use dujiang_unit::safety::required_disk_bytes;
+use jiff::Timestamp;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::cache::ResourceCache;
+use crate::handle::ReplicaHandle;
+use crate::host_stats;
+use crate::shared::Shared;
+
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Enough to copy more than 10 GiB.
+const PROMOTION_TIMEOUT: Duration = Duration::from_secs(300);
+/// A real failover needs the disk, so a test promotion must be cancelled promptly.
+const CANCEL_POLL: Duration = Duration::from_millis(100);
+const DISK_POLL: Duration = Duration::from_secs(1);
+/// Disk space for the promoted copy's WAL and checkpoints.
+const PROMOTION_EXTRA_BYTES: u64 = 64 << 20;
+/// PostgreSQL's `SSLRequest` message.
+const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
+
+/// Starts the requested check in the background.
+pub(crate) fn start(shared: Arc<Shared>, resources: watch::Receiver<ResourceCache>, request: PreflightCheck) {
+    let runner = Arc::clone(&shared.preflight);
+    runner.start(request.clone(), async move { Box::pin(run_check(&shared, &resources, &request)).await });
+}
+
+async fn run_check(
+    shared: &Shared,
+    resources: &watch::Receiver<ResourceCache>,
+    request: &PreflightCheck,
+) -> Findings {
+    let dc = &shared.options.dc;
+    let (spec, unit) = {
+        let resources = resources.borrow();
+        (
+            resources.data_centers.get(dc).map(|dc| dc.spec.clone()),
+            resources.units.get(&request.unit).cloned(),
+        )
+    };
+    shared.preflight.set_step("checking certificates");
+    let certificates = match (&spec, &unit) {
+        (Some(spec), Some(unit)) => check_certificates(shared, spec, unit).await,
+        _ => Vec::new(),
+    };
+    let test_promotion = match (request.test_promotion, shared.handles().get(&request.unit)) {
+        (false, _) => None,
+        (true, None) => {
+            Some(TestPromotion::Rejected { reason: format!("{dc} holds no replica of {}", request.unit) })
+        }
+        (true, Some(handle)) => Some(run_test_promotion(shared, resources, handle).await),
+    };
+    Findings { certificates, test_promotion }
+}
+
+/// Probes the certificate of each local process that a failover of the unit needs.
+async fn check_certificates(shared: &Shared, spec: &DataCenterSpec, unit: &Unit) -> Vec<CertificateStatus> {
+    let own = &shared.options.identity;
+    let local = |role| AllowedPeers::roles(&[role]).within(&shared.options.dc);
+    let connector = |role| Connector::new(own, local(role));
+    let mut certificates = vec![
+        check_certificate("agent", connector(Role::Agent), spec.agent_address(), Protocol::Tls).await,
+        check_certificate("gateway", connector(Role::Gateway), spec.gateway_admin_address(), Protocol::Tls)
+            .await,
+        check_certificate(
+            "database",
+            Connector::to_database(own, &shared.options.dc),
+            spec.database_address(unit.spec.port),
+            Protocol::Postgres,
+        )
+        .await,
+    ];
+    let prefix = format!("{}-", unit.spec.application);
+    let is_instance = |name: &str| name.strip_prefix(&prefix).is_some_and(|rest| rest.parse::<u16>().is_ok());
+    for (name, instance) in shared.instances().into_iter().filter(|(name, _)| is_instance(name)) {
+        certificates.push(
+            check_certificate(&name, connector(Role::Application), instance.address, Protocol::Tls).await,
+        );
+    }
+    certificates
+}
+
+/// How TLS is negotiated.
+#[derive(Debug, Clone, Copy)]
+enum Protocol {
+    Tls,
+    Postgres,
+}
+
+async fn check_certificate(
+    subject: &str,
+    connector: Result<Connector, Error>,
+    address: SocketAddr,
+    protocol: Protocol,
+) -> CertificateStatus {
+    let result = match connector {
+        Ok(connector) => timeout(HANDSHAKE_TIMEOUT, handshake(&connector, address, protocol))
+            .await
+            .unwrap_or_else(|_| Err(io::Error::new(io::ErrorKind::TimedOut, "handshake timed out"))),
+        Err(error) => Err(io::Error::other(error)),
+    };
+    let subject = subject.to_owned();
+    match result {
+        Ok(peer) => CertificateStatus {
+            process: subject,
+            not_after: timestamp(peer.not_after),
+            renew_at: timestamp(peer.renew_at),
+            error: None,
+        },
+        Err(error) => CertificateStatus {
+            process: subject,
+            not_after: None,
+            renew_at: None,
+            error: Some(format!("{address}: {error}")),
+        },
+    }
+}
+
+async fn handshake(connector: &Connector, address: SocketAddr, protocol: Protocol) -> io::Result<Peer> {
+    let mut stream = TcpStream::connect(address).await?;
+    if let Protocol::Postgres = protocol {
+        stream.write_all(&SSL_REQUEST).await?;
+        if stream.read_u8().await? != b'S' {
+            return Err(io::Error::new(io::ErrorKind::InvalidData, "the server does not support TLS"));
+        }
+    }
+    connector.probe(address.ip(), stream).await
+}
+
+fn timestamp(at: SystemTime) -> Option<Timestamp> {
+    Timestamp::try_from(at).ok()
+}
+
+async fn run_test_promotion(
+    shared: &Shared,
+    resources: &watch::Receiver<ResourceCache>,
+    handle: &ReplicaHandle,
+) -> TestPromotion {
+    let unit = resources.borrow().units.get(&handle.unit).cloned();
+    let Some(unit) = unit else {
+        return TestPromotion::Rejected { reason: format!("unit {} was not found", handle.unit) };
+    };
+    if let Err(reason) = may_test_promote(&unit, &handle.dc, handle.process().as_ref()) {
+        return TestPromotion::Rejected { reason };
+    }
+    if let Err(reason) = check_disk_space(shared, handle.settings()).await {
+        return TestPromotion::Rejected { reason };
+    }
+    let cancelled = cancellation(shared, resources, &handle.unit, &unit);
+    let progress = |step: &str| shared.preflight.set_step(step);
+    // The epoch of a real failover also exercises the placeholder histories of skipped timelines.
+    match test_promotion::promote_copy(handle.settings(), unit.status.epoch.next(), cancelled, progress).await
+    {
+        Ok(promoted) => TestPromotion::Promoted(promoted),
+        Err(PostgresError::Cancelled(reason)) => TestPromotion::Rejected { reason },
+        Err(error) => TestPromotion::Failed { reason: error.chain() },
+    }
+}
+
+/// Checks that the copy leaves enough disk space for a failover.
+async fn check_disk_space(shared: &Shared, settings: &Settings) -> Result<(), String> {
+    let subject = settings.clone();
+    let size = tokio::task::spawn_blocking(move || test_promotion::size(&subject))
+        .await
+        .map_err(io::Error::other)
+        .flatten();
+    let size = size.map_err(|error| format!("cannot measure the replica's size: {error}"))?;
+    let host = host_stats::read(&shared.options.data).ok_or("cannot read the free disk space")?;
+    let needed = size.saturating_add(PROMOTION_EXTRA_BYTES).saturating_add(required_disk_bytes(&host));
+    if host.disk_free_bytes < needed {
+        let (free, needed) = (host.disk_free_bytes >> 20, needed >> 20);
+        return Err(format!(
+            "{free} MiB of disk are free, but the copy and the failover reserve need {needed} MiB"
+        ));
+    }
+    Ok(())
+}
+
+/// Resolves with the reason when the test promotion must be cancelled.
+async fn cancellation(
+    shared: &Shared,
+    resources: &watch::Receiver<ResourceCache>,
+    name: &UnitId,
+    before: &Unit,
+) -> String {
+    let deadline = Instant::now() + PROMOTION_TIMEOUT;
+    let mut next_disk_check = Instant::now() + DISK_POLL;
+    loop {
+        sleep(CANCEL_POLL).await;
+        if *shared.preflight.closing.borrow() {
+            return "the data center is shutting down".to_owned();
+        }
+        let unit = resources.borrow().units.get(name).cloned();
+        match unit {
+            None => return "the unit was deleted".to_owned(),
+            Some(unit) => {
+                let (old, new) = (&before.status, &unit.status);
+                if (&old.phase, old.epoch, &old.home) != (&new.phase, new.epoch, &new.home) {
+                    return format!("the unit is {} under epoch {}", new.phase, new.epoch);
+                }
+            }
+        }
+        if Instant::now() >= deadline {
+            return format!("timed out after {} s", PROMOTION_TIMEOUT.as_secs());
+        }
+        if Instant::now() >= next_disk_check {
+            next_disk_check = Instant::now() + DISK_POLL;
+            if host_stats::read(&shared.options.data)
+                .is_some_and(|host| host.disk_free_bytes < required_disk_bytes(&host))
+            {
+                return "disk space is low".to_owned();
+            }
+        }
+    }
+}

@@ -1,0 +1,389 @@
+//! Sends status reports to the control plane and applies the leases it grants. Without a leader, extends
+//! leases through promises from peer agents.
+//!
+//! A report never waits for the previous response, so a lost packet or a slow server costs only one of
+//! several chances to renew a lease.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dujiang_api::error::chain;
+use dujiang_api::protocol::{AgentReply, AgentReport, PromiseReply, PromiseRequest};
+use dujiang_api::{DcId, Epoch, UnitId};
+use dujiang_service::clock::boottime_ms;
+use dujiang_unit::lease::HeldLease;
+use futures_util::future::join_all;
+use tokio::sync::{Notify, mpsc, watch};
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
+
+use crate::cache::ResourceCache;
+use crate::endpoint::Endpoint;
+use crate::handle::ReplicaHandle;
+use crate::shared::Shared;
+use crate::{host_stats, preflight};
+
+/// Minimum time between reports, which batches changes that occur together.
+const REPORT_SPACING: Duration = Duration::from_millis(10);
+/// A slower promise would have almost expired on arrival.
+const PROMISE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Time without a leader's response before peers are contacted. Two renewal intervals tolerate one lost
+/// packet and leave several attempts within a lease.
+const LEADERLESS_MAX: Duration = Duration::from_secs(1);
+/// Concurrent promise rounds: as many as start before the first times out.
+const ROUNDS_MAX: usize = 4;
+/// Capacity of the response queue; exceeds the reports in flight to all servers.
+const RESPONSES_MAX: usize = 64;
+
+/// A control server's response to a report.
+#[derive(Debug)]
+struct ReportResponse {
+    server: Arc<Endpoint>,
+    /// When the report was sent, on `CLOCK_BOOTTIME`.
+    sent_ms: u64,
+    result: Result<AgentReply, String>,
+}
+
+/// Reports to the control plane.
+#[derive(Debug)]
+pub(crate) struct Reporter {
+    shared: Arc<Shared>,
+    resources: watch::Receiver<ResourceCache>,
+    session: String,
+    sequence: u64,
+    responses: (mpsc::Sender<ReportResponse>, mpsc::Receiver<ReportResponse>),
+    /// True if a server missed the last report because too many were in flight.
+    skipped: bool,
+    /// When the leader last responded.
+    leader_seen_at: Option<Instant>,
+    started: Instant,
+    /// The last error of each server, by URL.
+    errors: BTreeMap<String, String>,
+    /// Whether the leader is responding; only transitions are logged.
+    connected: bool,
+    rounds: JoinSet<()>,
+}
+
+impl Reporter {
+    pub(crate) fn new(shared: Arc<Shared>, resources: watch::Receiver<ResourceCache>) -> Self {
+        Self {
+            shared,
+            resources,
+            session: uuid::Uuid::new_v4().to_string(),
+            sequence: 0,
+            responses: mpsc::channel(RESPONSES_MAX),
+            skipped: false,
+            leader_seen_at: None,
+            started: Instant::now(),
+            errors: BTreeMap::new(),
+            connected: true,
+            rounds: JoinSet::new(),
+        }
+    }
+
+    /// Reports once per renewal interval and whenever `report_now` is notified, until `stopped` is notified.
+    pub(crate) async fn run(mut self, report_now: Arc<Notify>, stopped: Arc<Notify>) {
+        let interval = Duration::from_millis(dujiang_unit::Timing::default().renew_ms);
+        loop {
+            let (started, mut early) = (Instant::now(), false);
+            self.report();
+            loop {
+                tokio::select! {
+                    () = sleep_until(started + if early { REPORT_SPACING } else { interval }) => break,
+                    () = report_now.notified(), if !early => early = true,
+                    Some(response) = self.next_response() => early |= self.handle_response(response),
+                    () = stopped.notified() => return self.close().await,
+                }
+            }
+        }
+    }
+
+    /// Sends a report to every control server, so that followers are ready to take over.
+    fn report(&mut self) {
+        self.fall_back_to_peers();
+        let Some((report, sent_ms)) = self.build_report() else { return };
+        self.skipped = false;
+        for server in &self.shared.servers {
+            server.check_stalled(Instant::now());
+            if server.try_reserve() {
+                tokio::spawn(send_report(server.clone(), report.clone(), sent_ms, self.responses.0.clone()));
+            } else {
+                self.skipped = true;
+            }
+        }
+    }
+
+    /// Reports that everything has stopped, so that the controller need not wait for leases to expire.
+    async fn close(mut self) {
+        let Some((report, sent_ms)) = self.build_report() else { return };
+        let (shared, responses) = (&self.shared, &self.responses.0);
+        let sends = shared.servers.iter().map(|server| {
+            // The final report ignores the in-flight limit.
+            let _ = server.try_reserve();
+            send_report(server.clone(), report.clone(), sent_ms, responses.clone())
+        });
+        join_all(sends).await;
+    }
+
+    /// Builds the current report and its send time; `None` until the first report is complete.
+    fn build_report(&mut self) -> Option<(Arc<AgentReport>, u64)> {
+        let resources = self.resources.borrow().clone();
+        let handles = self.shared.handles();
+        if self.sequence == 0 && !self.is_complete(&resources, &handles) {
+            return None;
+        }
+        let (mut units, mut renew, mut stats) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        for handle in handles.values() {
+            let (report, epoch) = handle.report(&resources);
+            units.insert(handle.unit.clone(), report);
+            stats.insert(handle.unit.clone(), handle.stats());
+            renew.extend(epoch.map(|epoch| (handle.unit.clone(), epoch)));
+        }
+        self.sequence += 1;
+        let report = AgentReport {
+            dc: self.shared.options.dc.clone(),
+            session: self.session.clone(),
+            sequence: self.sequence,
+            units,
+            instances: self.shared.instances(),
+            renew,
+            replica_stats: stats,
+            host: host_stats::read(&self.shared.options.data),
+            versions: self.shared.versions.clone(),
+            preflight: self.shared.preflight.report(),
+        };
+        // Leases count from the send time, so network delay shortens only the holder's view of them.
+        Some((Arc::new(report), boottime_ms()))
+    }
+
+    /// Receives the next response. Cancel-safe.
+    async fn next_response(&mut self) -> Option<ReportResponse> {
+        self.responses.1.recv().await
+    }
+
+    /// Handles a response. Returns true if a skipped report should be sent now.
+    fn handle_response(&mut self, response: ReportResponse) -> bool {
+        match response.result {
+            Ok(reply) if reply.is_leader => self.handle_leader_reply(reply, response.sent_ms),
+            Ok(_) => drop(self.errors.insert(response.server.url(), "not the leader".to_owned())),
+            Err(reason) => drop(self.errors.insert(response.server.url(), reason)),
+        }
+        self.skipped
+    }
+
+    fn handle_leader_reply(&mut self, reply: AgentReply, sent_ms: u64) {
+        // The leader shortens leases by the time since it last reached its store. That time counts as
+        // leaderless, so that peers are contacted early enough.
+        let lease_ms = dujiang_unit::Timing::default().lease_ms;
+        let shortfall_ms = reply.leases.values().map(|lease| lease_ms.saturating_sub(lease.ttl_ms)).max();
+        let leader_seen_at = Instant::now().checked_sub(Duration::from_millis(shortfall_ms.unwrap_or(0)));
+        self.leader_seen_at = self.leader_seen_at.max(leader_seen_at);
+        self.errors.clear();
+        self.shared.metrics.reports_sent.inc();
+        if !std::mem::replace(&mut self.connected, true) {
+            tracing::info!("the control plane accepts reports again");
+        }
+        if let Some(request) = reply.preflight {
+            preflight::start(self.shared.clone(), self.resources.clone(), request);
+        }
+        let handles = self.shared.handles();
+        for (unit, lease) in reply.leases {
+            if let Some(handle) = handles.get(&unit) {
+                handle.grant(HeldLease::from_grant(lease, sent_ms));
+            }
+        }
+    }
+
+    /// Starts a promise round if the leader is unreachable. A new agent does so immediately, because adopted
+    /// leases may be about to expire.
+    fn fall_back_to_peers(&mut self) {
+        while self.rounds.try_join_next().is_some() {}
+        let leaderless = self.leader_seen_at.unwrap_or(self.started).elapsed() >= LEADERLESS_MAX;
+        if leaderless {
+            self.shared.metrics.reports_failed.inc();
+            if std::mem::replace(&mut self.connected, false) {
+                let reason: Vec<String> =
+                    self.errors.iter().map(|(url, reason)| format!("{url}: {reason}")).collect();
+                tracing::warn!(reason = reason.join("; "), "the control plane does not accept reports");
+            }
+        } else if self.leader_seen_at.is_some() {
+            return;
+        }
+        if self.rounds.len() < ROUNDS_MAX {
+            let (shared, resources) = (self.shared.clone(), self.resources.borrow().clone());
+            self.rounds.spawn(async move {
+                let handles = shared.handles();
+                join_all(handles.values().map(|handle| extend_lease(&shared, handle, &resources))).await;
+            });
+        }
+    }
+
+    /// True once every local replica was observed. Omitting a running primary would report it as absent.
+    fn is_complete(&self, resources: &ResourceCache, handles: &BTreeMap<UnitId, Arc<ReplicaHandle>>) -> bool {
+        let dc = &self.shared.options.dc;
+        let mut local =
+            resources.units.iter().filter(|(_, unit)| unit.spec.replicas.contains(dc)).map(|(name, _)| name);
+        resources.synced && local.all(|name| handles.get(name).is_some_and(|handle| handle.is_observed()))
+    }
+}
+
+/// Sends a report to one server and queues the response.
+async fn send_report(
+    server: Arc<Endpoint>,
+    report: Arc<AgentReport>,
+    sent_ms: u64,
+    responses: mpsc::Sender<ReportResponse>,
+) {
+    let result = server.send_report(&report).await;
+    // Fails only after the reporter has stopped.
+    let _ = responses.send(ReportResponse { server, sent_ms, result }).await;
+}
+
+/// Extends a lease if every replica that could replace the primary promises not to.
+async fn extend_lease(shared: &Shared, handle: &ReplicaHandle, resources: &ResourceCache) {
+    let Some((epoch, peers)) = handle.promise_peers(resources) else { return };
+    let peers = &peers;
+    let request = |ttl_ms| async move {
+        let requests =
+            peers.iter().map(|peer| request_promise(shared, &handle.unit, epoch, peer, ttl_ms, resources));
+        join_all(requests).await.into_iter().collect::<Result<(), String>>()
+    };
+    match collect_promises(dujiang_unit::Timing::default().lease_ms, request).await {
+        Ok(until_ms) => handle.grant(HeldLease { epoch, until_ms }),
+        Err(reason) => {
+            tracing::warn!(unit = %handle.unit, reason, "the lease cannot be extended without the control plane");
+        }
+    }
+}
+
+/// Obtains promises of `ttl_ms` from all peers and returns their deadline.
+///
+/// A first round with a TTL of zero checks that all are reachable. A partial set of promises would not extend
+/// the lease, but would delay the election.
+async fn collect_promises<F: Future<Output = Result<(), String>>>(
+    ttl_ms: u64,
+    request: impl Fn(u64) -> F,
+) -> Result<u64, String> {
+    request(0).await?;
+    let sent_ms = boottime_ms();
+    request(ttl_ms).await?;
+    Ok(sent_ms + ttl_ms)
+}
+
+async fn request_promise(
+    shared: &Shared,
+    unit: &UnitId,
+    epoch: Epoch,
+    peer: &DcId,
+    ttl_ms: u64,
+    resources: &ResourceCache,
+) -> Result<(), String> {
+    let spec =
+        &resources.data_centers.get(peer).ok_or_else(|| format!("data center {peer} was not found"))?.spec;
+    let url = format!("https://{}/v1/promises", spec.agent_address());
+    let request = PromiseRequest { unit: unit.clone(), epoch, dc: shared.options.dc.clone(), ttl_ms };
+    let response = shared.promises.post(url).timeout(PROMISE_TIMEOUT).json(&request).send().await;
+    let response = response.and_then(reqwest::Response::error_for_status);
+    let response = response.map_err(|error| format!("{peer}: {}", chain(&error)))?;
+    let reply: PromiseReply = response.json().await.map_err(|error| format!("{peer}: {}", chain(&error)))?;
+    if reply.granted { Ok(()) } else { Err(format!("{peer}: {}", reply.reason)) }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+    use std::sync::Mutex;
+    use std::sync::atomic::{AtomicU64, Ordering};
+
+    use axum::Json;
+    use axum::Router;
+    use axum::extract::State;
+    use axum::routing::post;
+    use dujiang_api::Revision;
+    use dujiang_pki::testing::TestCa;
+    use dujiang_pki::{Acceptor, AllowedPeers, Identity, TlsListener};
+    use dujiang_service::http::{Limits, Server};
+    use tokio::net::TcpListener;
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::fixtures::shared;
+
+    #[tokio::test]
+    async fn no_promise_unless_all_peers_are_reachable() {
+        for reachable in [true, false] {
+            let requested = Mutex::new(Vec::new());
+            let until = collect_promises(2_500, |ttl_ms| {
+                requested.lock().unwrap().push(ttl_ms);
+                std::future::ready(if reachable { Ok(()) } else { Err("unreachable".to_owned()) })
+            });
+            assert_eq!(until.await.is_ok(), reachable);
+            let all: &[u64] = if reachable { &[0, 2_500] } else { &[0] };
+            assert_eq!(*requested.lock().unwrap(), all);
+        }
+    }
+
+    /// A leader that counts reports and never responds to the first.
+    async fn stall_first_report(State(reports): State<Arc<AtomicU64>>) -> Json<AgentReply> {
+        if reports.fetch_add(1, Ordering::SeqCst) == 0 {
+            std::future::pending::<()>().await;
+        }
+        Json(AgentReply { is_leader: true, leases: BTreeMap::new(), revision: Revision(1), preflight: None })
+    }
+
+    /// A reporter, and the number of reports received by its only server, which presents `control`.
+    async fn reporter(ca: &TestCa, control: &Identity) -> (Reporter, Arc<AtomicU64>) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("https://{}", listener.local_addr().unwrap());
+        let acceptor = Acceptor::new(control, AllowedPeers::any()).unwrap();
+        let reports = Arc::new(AtomicU64::new(0));
+        let router = Router::new()
+            .route("/v1/agents/{dc}/report", post(stall_first_report))
+            .with_state(reports.clone());
+        let listener = TlsListener::mutual(listener, acceptor);
+        tokio::spawn(Server::new(router, Limits::DEFAULT).serve(listener, std::future::pending()));
+        let shared = shared(ca, "chengdu-1", Path::new("/"), vec![url]);
+        let resources = ResourceCache { synced: true, ..ResourceCache::default() };
+        (Reporter::new(shared, watch::channel(resources).1), reports)
+    }
+
+    /// Sends two reports and returns the first response.
+    async fn report_twice(reporter: &mut Reporter) -> ReportResponse {
+        reporter.report();
+        reporter.report();
+        timeout(Duration::from_secs(30), reporter.next_response()).await.unwrap().unwrap()
+    }
+
+    #[tokio::test]
+    async fn stalled_report_does_not_block_next() {
+        let ca = TestCa::default();
+        let (mut reporter, _) = reporter(&ca, &ca.identity("control")).await;
+        let started = boottime_ms();
+        let response = report_twice(&mut reporter).await;
+        assert!(response.result.as_ref().is_ok_and(|reply| reply.is_leader), "{response:?}");
+        assert!(response.sent_ms >= started);
+        assert!(!reporter.handle_response(response), "no report was skipped");
+    }
+
+    #[tokio::test]
+    async fn trusts_only_own_control_servers() {
+        let (ca, other) = (TestCa::default(), TestCa::default());
+        let servers = [
+            (ca.identity("control"), true),
+            (ca.identity("dc/chengdu-1/gateway"), false),
+            (other.identity("control"), false),
+        ];
+        for (control, trusted) in servers {
+            let (mut reporter, reports) = reporter(&ca, &control).await;
+            let response = report_twice(&mut reporter).await;
+            // Checks the client's verification: a foreign server would also reject the agent.
+            let rejected =
+                response.result.as_ref().is_err_and(|reason| reason.contains("invalid peer certificate"));
+            assert_eq!(rejected, !trusted, "{}: {response:?}", control.name());
+            reporter.handle_response(response);
+            assert_eq!(reporter.leader_seen_at.is_some(), trusted, "{} leads", control.name());
+            assert_eq!(reports.load(Ordering::SeqCst) > 0, trusted, "{} gets reports", control.name());
+        }
+    }
+}

@@ -1,0 +1,297 @@
+//! The agent's HTTPS endpoints: promises for peer agents, health and metrics.
+
+use std::future::pending;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::extract::{DefaultBodyLimit, Extension, FromRequest, Request, State};
+use axum::http::{StatusCode, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use dujiang_api::protocol::PromiseRequest;
+use dujiang_api::{Code, Problem};
+use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
+use dujiang_service::http::{Limits, Server, problem_response};
+use dujiang_service::metrics;
+use prometheus_client::encoding::text::encode_registry;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::time::{sleep, timeout};
+
+use crate::cache::ResourceCache;
+use crate::shared::Shared;
+
+/// A promise request has less than 200 bytes.
+const BODY_BYTES_MAX: usize = 4096;
+/// Matches the requesting agent's timeout.
+const BODY_TIMEOUT: Duration = Duration::from_secs(2);
+/// A few peers send a request every 500 ms. Slow clients must free their connection slots well within a
+/// lease.
+const LIMITS: Limits = Limits {
+    connections: 64,
+    header_timeout: Duration::from_secs(2),
+    header_bytes: 8 << 10,
+    max_age: Some(Duration::from_secs(60)),
+    drain_timeout: Duration::from_secs(5),
+};
+const BIND_RETRY: Duration = Duration::from_secs(1);
+
+#[derive(Debug, Clone)]
+struct App {
+    shared: Arc<Shared>,
+    resources: watch::Receiver<ResourceCache>,
+}
+
+/// Serves forever. Retries the bind, because the previous agent may still hold the address.
+pub(crate) async fn serve(
+    shared: Arc<Shared>,
+    resources: watch::Receiver<ResourceCache>,
+    address: SocketAddr,
+) {
+    // Any platform identity may read metrics; the promise handler checks the role itself.
+    let acceptor = match Acceptor::new(&shared.options.identity, AllowedPeers::any()) {
+        Ok(acceptor) => acceptor,
+        Err(error) => return tracing::error!(%error, "cannot configure TLS for the agent"),
+    };
+    let router = router(App { shared, resources });
+    loop {
+        match TcpListener::bind(address).await {
+            Ok(listener) => {
+                tracing::info!(%address, "serving");
+                return Server::new(router, LIMITS)
+                    .serve(TlsListener::mutual(listener, acceptor), pending())
+                    .await;
+            }
+            Err(error) => tracing::error!(%address, %error, "cannot listen"),
+        }
+        sleep(BIND_RETRY).await;
+    }
+}
+
+fn router(app: App) -> Router {
+    Router::new()
+        .route("/healthz", get(|| async { "ok\n" }))
+        .route("/metrics", get(metrics))
+        .route("/v1/promises", post(promise))
+        .fallback(|| async {
+            problem_response(&Problem::new(
+                Code::RouteUnknown,
+                "the routes are /v1/promises, /healthz and /metrics",
+            ))
+        })
+        .method_not_allowed_fallback(|| async { problem_response(&Problem::new(Code::MethodNotAllowed, "")) })
+        .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
+        .with_state(app)
+}
+
+async fn promise(State(app): State<App>, Extension(peer): Extension<Peer>, request: Request) -> Response {
+    if peer.name.role() != Role::Agent {
+        return problem_response(&Problem::new(Code::Forbidden, format!("{} is not an agent", peer.name)));
+    }
+    let result = timeout(BODY_TIMEOUT, Json::<PromiseRequest>::from_request(request, &())).await;
+    let promise = match result {
+        Ok(Ok(Json(promise))) => promise,
+        Ok(Err(invalid)) if invalid.status() == StatusCode::PAYLOAD_TOO_LARGE => {
+            return problem_response(&Problem::new(Code::RequestTooLarge, invalid.body_text()));
+        }
+        Ok(Err(invalid)) => {
+            return problem_response(&Problem::new(Code::RequestInvalid, invalid.body_text()));
+        }
+        Err(_) => {
+            return problem_response(&Problem::new(
+                Code::RequestIncomplete,
+                "the body took too long to arrive",
+            ));
+        }
+    };
+    if peer.name.dc() != Some(&promise.dc) {
+        return problem_response(&Problem::new(
+            Code::Forbidden,
+            format!("{} cannot request promises for {}", peer.name, promise.dc),
+        ));
+    }
+    let resources = app.resources.borrow().clone();
+    match app.shared.handles().get(&promise.unit) {
+        Some(handle) => Json(handle.promise(&resources, &promise)).into_response(),
+        None => problem_response(&Problem::new(
+            Code::NotFound,
+            format!("this agent has no replica of {}", promise.unit),
+        )),
+    }
+}
+
+/// `GET /metrics`: agent, certificate and PostgreSQL metrics.
+async fn metrics(State(app): State<App>) -> Response {
+    let handles = app.shared.handles();
+    let resources = app.resources.borrow().clone();
+    app.shared.metrics.update(&handles, &resources);
+    // Files are read on blocking threads, so that a stalled disk cannot delay promises.
+    let certificates = Arc::clone(&app.shared.certificates);
+    let certificate_metrics = tokio::task::spawn_blocking(move || certificates.metrics(&resources));
+    let jwks_file = super::jwks::cache_file(&app.shared.options);
+    let jwks_metric = tokio::task::spawn_blocking(move || super::jwks::JwksCache::load(&jwks_file).metric());
+    let replicas: Vec<_> = handles.values().filter_map(|handle| handle.replica()).collect();
+    let replicas: Vec<_> = replicas.iter().map(AsRef::as_ref).collect();
+    let mut families = dujiang_postgres::collect_metrics(&replicas).await;
+    families.extend(jwks_metric.await);
+    families.extend(certificate_metrics.await.into_iter().flatten());
+    let mut text = String::new();
+    match encode_registry(&mut text, &app.shared.metrics.registry).and(metrics::encode_text(families)) {
+        Ok(more) => {
+            let text = format!("{text}{more}");
+            ([(header::CONTENT_TYPE, metrics::MEDIA_TYPE)], text).into_response()
+        }
+        Err(error) => problem_response(&Problem::new(Code::Internal, error.to_string())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::path::Path;
+
+    use dujiang_api::error::PROBLEM_MEDIA_TYPE;
+    use dujiang_pki::Connector;
+    use dujiang_pki::testing::TestCa;
+    use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt};
+    use tokio::net::TcpStream;
+    use tokio_rustls::client::TlsStream;
+
+    use super::*;
+    use crate::fixtures::shared;
+
+    const TIMEOUT: Duration = Duration::from_secs(30);
+    const CONNECTIONS: usize = 2;
+    const BODY: &str = r#"{"unit":"unit-1","epoch":1,"dc":"chengdu-2","ttl_ms":2500}"#;
+
+    /// An agent without replicas, with short timeouts and two connection slots.
+    async fn server() -> TestServer {
+        let ca = TestCa::default();
+        let shared = shared(&ca, "chengdu-1", Path::new(""), vec![]);
+        let acceptor = Acceptor::new(&shared.options.identity, AllowedPeers::any()).unwrap();
+        let router = router(App { shared, resources: watch::channel(ResourceCache::default()).1 });
+        let limits = Limits {
+            connections: CONNECTIONS,
+            header_timeout: Duration::from_millis(200),
+            max_age: Some(Duration::from_secs(1)),
+            ..LIMITS
+        };
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(Server::new(router, limits).serve(TlsListener::mutual(listener, acceptor), pending()));
+        TestServer { address, ca }
+    }
+
+    struct TestServer {
+        address: SocketAddr,
+        ca: TestCa,
+    }
+
+    impl TestServer {
+        async fn connect(&self, path: &str) -> TlsStream<TcpStream> {
+            let to_agents = AllowedPeers::roles(&[Role::Agent]);
+            let connector = Connector::new(&self.ca.identity(path), to_agents).unwrap();
+            let stream = TcpStream::connect(self.address).await.unwrap();
+            connector.connect(self.address.ip(), stream).await.unwrap()
+        }
+
+        async fn send_as(&self, path: &str, text: &str) -> TlsStream<TcpStream> {
+            let mut stream = self.connect(path).await;
+            stream.write_all(text.as_bytes()).await.unwrap();
+            stream.flush().await.unwrap();
+            stream
+        }
+    }
+
+    async fn send(server: &TestServer, text: &str) -> TlsStream<TcpStream> {
+        server.send_as("dc/chengdu-2/agent", text).await
+    }
+
+    #[tokio::test]
+    async fn promise_requires_the_requesting_agent() {
+        let server = server().await;
+        for path in ["dc/chengdu-2/gateway", "operator/zhang", "control", "dc/chengdu-3/agent"] {
+            assert_problem(
+                &read_all(server.send_as(path, &promise_request(BODY, BODY.len())).await).await,
+                Code::Forbidden,
+            );
+        }
+        let metrics = "GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n";
+        assert!(read_all(server.send_as("operator/zhang", metrics).await).await.starts_with("HTTP/1.1 200 "));
+        // The handshake fails without a certificate of this platform.
+        let mut plain = TcpStream::connect(server.address).await.unwrap();
+        plain.write_all(promise_request(BODY, BODY.len()).as_bytes()).await.unwrap();
+        assert!(!read_all(plain).await.contains("HTTP"));
+        let foreign = TestServer { ca: TestCa::default(), ..server };
+        let connector = Connector::new(&foreign.ca.identity("dc/chengdu-2/agent"), AllowedPeers::any());
+        let stream = TcpStream::connect(foreign.address).await.unwrap();
+        assert!(connector.unwrap().connect(foreign.address.ip(), stream).await.is_err());
+    }
+
+    /// Reads until the server closes the connection.
+    async fn read_all(mut stream: impl AsyncRead + Unpin) -> String {
+        let mut bytes = Vec::new();
+        let result = timeout(TIMEOUT, stream.read_to_end(&mut bytes)).await;
+        // A connection reset is acceptable.
+        drop(result.expect("the server neither responded nor closed"));
+        String::from_utf8_lossy(&bytes).into_owned()
+    }
+
+    fn promise_request(body: &str, length: usize) -> String {
+        let head = "POST /v1/promises HTTP/1.1\r\nhost: x\r\ncontent-type: application/json\r\n";
+        format!("{head}content-length: {length}\r\n\r\n{body}")
+    }
+
+    #[track_caller]
+    fn assert_problem(text: &str, code: Code) {
+        let status = code.status();
+        assert!(text.starts_with(&format!("HTTP/1.1 {status} ")), "{text}");
+        assert!(text.contains(PROBLEM_MEDIA_TYPE) && text.contains(code.as_str()), "{text}");
+    }
+
+    #[tokio::test]
+    async fn rejects_invalid_requests() {
+        let at = server().await;
+        for invalid in ["", "{", "[]", r#"{"unit":"unit-1"}"#, r#"{"unit":"UNIT 1","epoch":-1}"#] {
+            assert_problem(
+                &read_all(send(&at, &promise_request(invalid, invalid.len())).await).await,
+                Code::RequestInvalid,
+            );
+        }
+        let large = " ".repeat(BODY_BYTES_MAX + 1);
+        assert_problem(
+            &read_all(send(&at, &promise_request(&large, large.len())).await).await,
+            Code::RequestTooLarge,
+        );
+        assert_problem(&read_all(send(&at, &promise_request(BODY, BODY.len())).await).await, Code::NotFound);
+    }
+
+    #[tokio::test]
+    async fn times_out_incomplete_requests() {
+        let at = server().await;
+        assert_eq!(read_all(send(&at, "").await).await, "");
+        assert_eq!(read_all(send(&at, "POST /v1/promises HTTP/1.1\r\nhost:").await).await, "");
+        let late = read_all(send(&at, &promise_request(&BODY[1..], BODY.len())).await).await;
+        assert_problem(&late, Code::RequestIncomplete);
+        assert!(late.contains("too long"), "{late}");
+    }
+
+    #[tokio::test]
+    async fn disconnects_client_that_never_reads() {
+        let mut stream = server().await.connect("dc/chengdu-2/agent").await;
+        let requests = "GET /metrics HTTP/1.1\r\nhost: x\r\n\r\n".repeat(100);
+        let writing = async { while stream.write_all(requests.as_bytes()).await.is_ok() {} };
+        timeout(TIMEOUT, writing).await.expect("the server kept the connection open");
+    }
+
+    #[tokio::test]
+    async fn stalled_clients_do_not_block_promises() {
+        let at = server().await;
+        let mut stalled = Vec::new();
+        for _ in 0..5 * CONNECTIONS {
+            stalled.push(send(&at, "POST").await);
+        }
+        assert_problem(&read_all(send(&at, &promise_request(BODY, BODY.len())).await).await, Code::NotFound);
+    }
+}

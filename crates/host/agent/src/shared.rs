@@ -1,0 +1,65 @@
+//! State shared by the agent's main loop, reporter and HTTP server.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use dujiang_api::UnitId;
+use dujiang_api::report::InstanceReport;
+use dujiang_client::Client;
+use dujiang_pki::{AllowedPeers, Role};
+use dujiang_service::lock;
+
+use crate::certificates::CertificateManager;
+use crate::endpoint::Endpoint;
+use crate::error::AgentError;
+use crate::handle::ReplicaHandle;
+use crate::metrics::Metrics;
+use crate::options::{Options, mtls_client};
+use crate::preflight_runner::PreflightRunner;
+
+#[derive(Debug)]
+pub(crate) struct Shared {
+    pub(crate) options: Options,
+    pub(crate) control: Client,
+    pub(crate) servers: Vec<Arc<Endpoint>>,
+    /// Client for promise requests to peer agents.
+    pub(crate) promises: reqwest::Client,
+    pub(crate) certificates: Arc<CertificateManager>,
+    pub(crate) metrics: Metrics,
+    pub(crate) handles: Mutex<BTreeMap<UnitId, Arc<ReplicaHandle>>>,
+    pub(crate) instances: Mutex<BTreeMap<String, InstanceReport>>,
+    /// Software versions, for evidence.
+    pub(crate) versions: BTreeMap<String, String>,
+    pub(crate) preflight: Arc<PreflightRunner>,
+}
+
+impl Shared {
+    pub(crate) fn new(options: Options) -> Result<Self, AgentError> {
+        let client = |role| mtls_client(&options.identity, AllowedPeers::roles(&[role]));
+        let control = Client::with_http(&options.control, client(Role::Control)?);
+        Ok(Self {
+            servers: control.per_endpoint().into_iter().map(Endpoint::new).map(Arc::new).collect(),
+            promises: client(Role::Agent)?,
+            certificates: Arc::new(CertificateManager::new(&options, control.clone())),
+            metrics: Metrics::new(),
+            handles: Mutex::default(),
+            instances: Mutex::default(),
+            versions: BTreeMap::from([("dujiang".to_owned(), env!("CARGO_PKG_VERSION").to_owned())]),
+            preflight: Arc::default(),
+            control,
+            options,
+        })
+    }
+
+    pub(crate) fn handles(&self) -> BTreeMap<UnitId, Arc<ReplicaHandle>> {
+        lock(&self.handles).clone()
+    }
+
+    pub(crate) fn instances(&self) -> BTreeMap<String, InstanceReport> {
+        lock(&self.instances).clone()
+    }
+
+    pub(crate) fn set_instances(&self, instances: BTreeMap<String, InstanceReport>) {
+        *lock(&self.instances) = instances;
+    }
+}

@@ -1,0 +1,225 @@
+//! Starts the action that the state machine requests, and handles its result and retries.
+
+use std::time::Duration;
+
+use dujiang_api::DcId;
+use dujiang_postgres::{Upstream, WalCompatibility};
+use dujiang_service::clock::boottime_ms;
+use dujiang_unit::agent::{self, Action, Process};
+use tokio::time::Instant;
+
+use super::state::{FailedAction, Joined, RETRY_MAX, ReplicaTask, RunningAction, TRANSITION_WINDOW, cancel};
+use crate::actions::{self, ActionOutcome};
+
+/// First retry delay; doubles with each failure of the same action.
+const RETRY_MIN: Duration = Duration::from_millis(50);
+/// Longest delay for transient errors during a transition, when each delay prolongs an outage.
+const RETRY_TRANSITION_MAX: Duration = Duration::from_millis(100);
+/// Longest pause after a failed copy or initialization, each attempt of which loads a disk or the primary.
+const RETRY_COPY_MAX: Duration = Duration::from_secs(30);
+
+impl ReplicaTask {
+    /// The state machine's next step.
+    pub(super) fn next_step(&self) -> agent::Step {
+        if self.is_deleted() {
+            let action = (!matches!(self.local.process, Process::Stopped { .. })).then_some(Action::StopNow);
+            return agent::Step { action, reason: "the unit was deleted".to_owned() };
+        }
+        let unit = self.unit();
+        agent::next(&self.view(unit.as_deref()))
+    }
+
+    /// Starts the next action unless one is in progress.
+    pub(super) async fn decide(&mut self) {
+        if let Some(running) = &self.running {
+            self.reason = format!("{} is in progress", actions::name(&running.action));
+            return;
+        }
+        if self.stale {
+            return;
+        }
+        let persisted = self.persist_epoch();
+        let step = self.next_step();
+        self.reason.clone_from(&step.reason);
+        if !persisted && step.action != Some(Action::StopNow) {
+            "persisting the epoch".clone_into(&mut self.reason);
+            return;
+        }
+        let failed = self.failed.take().filter(|failed| step.action.as_ref() == Some(&failed.action));
+        self.failed = failed;
+        let Some(action) = step.action else { return };
+        match &self.failed {
+            Some(failed) if Instant::now() < failed.retry_at => {
+                self.reason = format!("{}: {}", step.reason, failed.reason);
+            }
+            _ => self.start_action(action, &step.reason).await,
+        }
+    }
+
+    /// Starts persisting the unit's epoch, and returns true once it is on disk. Until then only a stop may
+    /// run, so that the replica never acts under a lower epoch later.
+    pub(super) fn persist_epoch(&mut self) -> bool {
+        let epoch = self.unit().map(|unit| unit.status.epoch).unwrap_or_default();
+        if epoch > self.local.epoch_seen && self.persisting.is_none() && Instant::now() >= self.persist_at {
+            let replica = self.replica.clone();
+            self.persisting = Some(tokio::spawn(async move { replica.persist_epoch(epoch).await }));
+        }
+        epoch <= self.local.epoch_seen
+    }
+
+    pub(super) fn on_epoch_persisted(&mut self, result: Joined<()>) {
+        let before = self.local.epoch_seen;
+        self.local.epoch_seen = self.replica.state().epoch_seen;
+        if self.local.epoch_seen > before {
+            // These flags referred to the previous upstream.
+            (self.local.diverged, self.local.wal_removed) = (false, false);
+        }
+        if let Ok(Err(error)) = result {
+            tracing::error!(unit = %self.handle.unit, error = error.chain(), "cannot persist the epoch");
+            self.persist_at = Instant::now() + RETRY_MAX;
+        }
+    }
+
+    pub(super) async fn start_action(&mut self, action: Action, reason: &str) {
+        let Some(upstream) = self.upstream_of(&action) else {
+            self.reason = format!("{reason}: the upstream's data center was not found");
+            return;
+        };
+        if self.failed.is_none() {
+            tracing::info!(unit = %self.handle.unit, action = actions::name(&action), reason, "action started");
+        }
+        self.local.busy = actions::busy(&action);
+        if let Action::SetSync { set } = &action
+            && self.confirmed.as_ref() != Some(set)
+        {
+            self.confirmed = None;
+        }
+        // An observation kills leftover processes, so it must not overlap with a start.
+        cancel(&mut self.observing).await;
+        cancel(&mut self.checking_upstream).await;
+        if !actions::may_observe(&action) {
+            cancel(&mut self.enforcing).await;
+        }
+        let until_ms = self.lease.map_or(0, |lease| lease.until_ms);
+        let task = tokio::spawn(actions::execute(self.replica.clone(), action.clone(), upstream, until_ms));
+        self.running = Some(RunningAction { action, task });
+    }
+
+    /// The action's upstream: `Some(None)` if it needs none, `None` if its data center is unknown.
+    #[expect(clippy::option_option, reason = "the only caller distinguishes the three cases")]
+    pub(super) fn upstream_of(&self, action: &Action) -> Option<Option<Upstream>> {
+        let (Action::Clone { from }
+        | Action::Rebuild { from, .. }
+        | Action::Rewind { from }
+        | Action::Follow { from }) = action
+        else {
+            return Some(None);
+        };
+        self.upstream(from).map(Some)
+    }
+
+    pub(super) fn upstream(&self, dc: &DcId) -> Option<Upstream> {
+        let port = self.replica.settings().address.port();
+        let resources = self.context.resources.borrow();
+        let address = resources.data_centers.get(dc)?.spec.database_address(port);
+        Some(Upstream { dc: dc.clone(), address })
+    }
+
+    /// Cancels the running action if a change of the unit has made it obsolete.
+    pub(super) async fn on_resources_changed(&mut self) {
+        let revision = self.unit().map(|unit| unit.metadata.revision);
+        if revision == self.revision {
+            return;
+        }
+        self.revision = revision;
+        self.transition_until = Instant::now() + TRANSITION_WINDOW;
+        self.observe_at = Instant::now();
+        let Some(running) = self.running.take() else { return };
+        let busy = self.local.busy.take();
+        if !actions::may_cancel(&running.action) || self.next_step().action.as_ref() == Some(&running.action)
+        {
+            self.local.busy = busy;
+            self.running = Some(running);
+            return;
+        }
+        self.running = Some(running);
+        self.cancel_action().await;
+    }
+
+    pub(super) async fn cancel_action(&mut self) {
+        let Some(running) = self.running.take() else { return };
+        tracing::info!(unit = %self.handle.unit, action = actions::name(&running.action), "action cancelled");
+        cancel(&mut Some(running.task)).await;
+        self.after_action();
+    }
+
+    /// Reloads the persisted state and schedules an observation.
+    pub(super) fn after_action(&mut self) {
+        let state = self.replica.state();
+        (self.local.epoch_seen, self.local.primary_epoch) = (state.epoch_seen, state.primary_epoch);
+        self.local.data = self.replica.data();
+        self.local.busy = None;
+        self.stale = true;
+        self.observe_at = Instant::now();
+        self.not_streaming_since = None;
+        // A running observation may predate the end of the action.
+        if let Some(observation) = self.observing.take() {
+            observation.abort();
+        }
+    }
+
+    pub(super) fn on_action_finished(&mut self, result: Joined<ActionOutcome>) {
+        let Some(running) = self.running.take() else { return };
+        self.after_action();
+        let name = actions::name(&running.action);
+        let (reason, transient) = match result {
+            Ok(Ok(outcome)) => {
+                tracing::info!(unit = %self.handle.unit, action = name, ?outcome, "action finished");
+                self.failed = None;
+                self.error.take_if(|error| error.starts_with(name));
+                self.transition_until = Instant::now() + TRANSITION_WINDOW;
+                if matches!(running.action, Action::Promote { .. }) {
+                    // The promotion wrote the fence, which counts as a successful write probe.
+                    self.healthy_until_ms = boottime_ms() + self.context.timing.fresh_ms;
+                }
+                match (running.action, outcome) {
+                    (_, ActionOutcome::Followed(compatibility)) => self.set_compatibility(compatibility),
+                    (Action::SetSync { set }, ActionOutcome::Done) => self.confirmed = Some(set),
+                    (Action::Clone { .. } | Action::Rebuild { .. } | Action::Rewind { .. }, _) => {
+                        self.set_compatibility(WalCompatibility::Compatible);
+                    }
+                    _ => {}
+                }
+                return;
+            }
+            Ok(Err(error)) => (error.chain(), error.is_transient()),
+            Err(error) => (error.to_string(), false),
+        };
+        let previous = self.failed.take().filter(|failed| failed.action == running.action);
+        let in_transition = transient && Instant::now() < self.transition_until;
+        let max = match running.action {
+            _ if in_transition => RETRY_TRANSITION_MAX,
+            Action::Init | Action::Clone { .. } | Action::Rebuild { .. } | Action::Rewind { .. }
+                if !transient =>
+            {
+                RETRY_COPY_MAX
+            }
+            _ => RETRY_MAX,
+        };
+        // Right after a change of home, an upstream that is not ready yet is expected.
+        if !(in_transition && matches!(running.action, Action::Follow { .. } | Action::Clone { .. })) {
+            self.error = Some(format!("{name} failed: {reason}"));
+        }
+        if previous.as_ref().is_none_or(|failed| failed.reason != reason) {
+            tracing::warn!(unit = %self.handle.unit, action = name, reason, "action failed; retrying");
+        }
+        let delay = previous.map_or(RETRY_MIN, |failed| (failed.delay * 2).min(max));
+        self.failed =
+            Some(FailedAction { action: running.action, reason, delay, retry_at: Instant::now() + delay });
+    }
+
+    pub(super) fn set_compatibility(&mut self, compatibility: WalCompatibility) {
+        (self.local.diverged, self.local.wal_removed) =
+            (compatibility == WalCompatibility::Diverged, compatibility == WalCompatibility::NeedsClone);
+    }
+}

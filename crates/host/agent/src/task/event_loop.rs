@@ -1,0 +1,250 @@
+//! The event loop of a replica's task: opens the replica, dispatches events and publishes observations.
+
+use std::collections::BTreeMap;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dujiang_api::report::{ReplicaReport, ReplicaState};
+use dujiang_api::unit::Phase;
+use dujiang_postgres::{Replica, Settings, test_promotion};
+use dujiang_service::clock::boottime_ms;
+use dujiang_unit::agent::{self, Process};
+use dujiang_unit::lease::HeldLease;
+use tokio::sync::mpsc;
+use tokio::task::{JoinError, JoinHandle};
+use tokio::time::{Instant, sleep, sleep_until};
+
+use super::state::{Joined, RETRY_MAX, ReplicaTask, RunningAction, TaskContext, cancel, save_flushed};
+use crate::actions::{self, ActionOutcome};
+use crate::handle::{Observation, ReplicaHandle};
+
+/// Time for a fast shutdown when the data center stops.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
+
+/// Spawns the task. It ends when the data center shuts down or the unit is deleted.
+pub(crate) fn spawn(settings: Settings, context: TaskContext) -> (Arc<ReplicaHandle>, JoinHandle<()>) {
+    let (handle, granted) = ReplicaHandle::new(settings.clone(), context.timing);
+    let handle = Arc::new(handle);
+    let task = tokio::spawn(open_and_run(settings, context, handle.clone(), granted));
+    (handle, task)
+}
+
+async fn open_and_run(
+    settings: Settings,
+    mut context: TaskContext,
+    handle: Arc<ReplicaHandle>,
+    granted: mpsc::Receiver<HeldLease>,
+) {
+    // A leftover copy does not affect the replica, so a failed cleanup is not fatal.
+    if let Err(error) = test_promotion::clean_up(&settings).await {
+        tracing::warn!(unit = %settings.unit, reason = error.chain(), "cannot remove a leftover test promotion");
+    }
+    let replica = loop {
+        match Replica::open(settings.clone()).await {
+            Ok(replica) => break Arc::new(replica),
+            Err(error) => {
+                let reason = error.chain();
+                tracing::error!(unit = %settings.unit, reason, "cannot open the replica");
+                handle.publish(Observation {
+                    observed: true,
+                    error: Some(reason.clone()),
+                    reason,
+                    ..Observation::default()
+                });
+                context.report_now.notify_one();
+            }
+        }
+        tokio::select! {
+            () = sleep(RETRY_MAX) => {}
+            _ = context.stopping.wait_for(|stopping| *stopping) => return,
+        }
+    };
+    handle.set_replica(&replica);
+    let mut task = ReplicaTask::new(replica, context, handle, granted);
+    if let Some(lease) = task.adopted_lease().await {
+        task.lease = Some(lease);
+        // Only a primary has a lease. The first observation fills in the details.
+        task.local.process = Process::Primary {
+            epoch: lease.epoch,
+            open: task.replica.state().open,
+            applied: None,
+            confirmed: None,
+            standbys: BTreeMap::new(),
+            position: None,
+            healthy: false,
+        };
+    }
+    task.run().await;
+}
+
+impl ReplicaTask {
+    /// Reads the lease of an adopted primary from its guard.
+    async fn adopted_lease(&self) -> Option<HeldLease> {
+        let epoch = self.local.primary_epoch?;
+        let left_ms = self.replica.lease_left_ms().await?;
+        Some(HeldLease { epoch, until_ms: boottime_ms() + left_ms })
+    }
+
+    async fn run(mut self) {
+        loop {
+            if self.observed {
+                self.handle.restart().observe(&self.local.process, boottime_ms());
+            }
+            self.decide().await;
+            self.publish();
+            if self.is_finished() {
+                return;
+            }
+            let wake = self.wake_at();
+            let replica = self.replica.clone();
+            let watch_end = self.may_observe();
+            tokio::select! {
+                () = sleep_until(wake) => self.start_due_work().await,
+                changed = self.context.resources.changed() => match changed {
+                    Ok(()) => self.on_resources_changed().await,
+                    Err(_) => return,
+                },
+                Some(held) = self.granted.recv() => self.apply_lease(held).await,
+                _ = self.context.stopping.changed() => return self.shut_down().await,
+                () = replica.wait_for_exit(), if watch_end && self.observing.is_none() => self.observe_at = Instant::now(),
+                result = join(&mut self.persisting) => self.on_epoch_persisted(result),
+                result = join(&mut self.observing) => self.on_observed(result),
+                result = join_action(&mut self.running) => self.on_action_finished(result),
+                result = join(&mut self.probing) => self.on_probed(result),
+                result = join(&mut self.enforcing) => self.enforce_failures.record("configuration check", &result),
+                result = join(&mut self.collecting_stats) => self.stats = result.unwrap_or_default(),
+                result = join(&mut self.checking_upstream) => self.on_upstream_checked(&result),
+            }
+        }
+    }
+
+    fn is_finished(&self) -> bool {
+        self.is_deleted() && self.running.is_none() && matches!(self.local.process, Process::Stopped { .. })
+    }
+
+    /// Publishes the observation, and triggers a report if it changed significantly. Skipped between an
+    /// action and the next observation: new persisted state with old process state would make a successful
+    /// promotion look failed.
+    fn publish(&mut self) {
+        if self.stale && self.reported.is_some() {
+            return;
+        }
+        let errors = [&self.error, &self.probe_failures.error, &self.enforce_failures.error];
+        let observation = Observation {
+            error: errors.into_iter().find_map(Clone::clone),
+            observed: self.observed,
+            local: Some(self.local.clone()),
+            reason: self.reason.clone(),
+            lease: self.lease,
+            healthy_until_ms: self.healthy_until_ms,
+            stats: self.stats,
+        };
+        self.handle.publish(observation);
+        let unit = self.unit();
+        let moving = unit.as_ref().is_some_and(|unit| unit.status.phase != Phase::Serving);
+        let view = self.view(unit.as_deref());
+        // A renewal is requested immediately, because an adopted lease may be about to expire.
+        let current = (significant_fields(agent::report(&view, ""), moving), agent::renewal(&view));
+        if self.reported.as_ref() != Some(&current) {
+            self.reported = Some(current);
+            self.context.report_now.notify_one();
+        }
+    }
+
+    async fn shut_down(mut self) {
+        if let Some(running) = self.running.take() {
+            if actions::may_cancel(&running.action) {
+                cancel(&mut Some(running.task)).await;
+            } else {
+                let _ = running.task.await;
+            }
+        }
+        cancel(&mut self.observing).await;
+        cancel(&mut self.checking_upstream).await;
+        let stopped = self.replica.stop_gracefully(SHUTDOWN_TIMEOUT).await;
+        if let Err(error) = stopped {
+            tracing::error!(unit = %self.handle.unit, error = error.chain(), "graceful shutdown failed");
+        }
+        save_flushed(self.replica.clone()).await;
+        if let Ok(process) = self.replica.observe().await {
+            self.local.process = process;
+        }
+        "the data center is shut down".clone_into(&mut self.reason);
+        self.local.busy = None;
+        self.stale = false;
+        self.publish();
+    }
+}
+
+/// Clears the fields whose changes can wait for the next periodic report.
+fn significant_fields(mut report: ReplicaReport, moving: bool) -> ReplicaReport {
+    report.promised_ms = 0;
+    if let Some(replay) = &mut report.health.replay {
+        (replay.lag_bytes, replay.lag_ms) = (0, 0);
+    }
+    if let ReplicaState::Primary { standbys, .. } = &mut report.state {
+        for standby in standbys.values_mut() {
+            (standby.flushed, standby.lag_bytes) = (dujiang_api::Lsn(0), 0);
+        }
+    }
+    if !moving {
+        (report.position, report.replayed) = (None, None);
+    }
+    report
+}
+
+async fn join<T>(task: &mut Option<JoinHandle<T>>) -> Result<T, JoinError> {
+    let Some(handle) = task.as_mut() else { return pending().await };
+    let result = handle.await;
+    *task = None;
+    result
+}
+
+async fn join_action(running: &mut Option<RunningAction>) -> Joined<ActionOutcome> {
+    match running {
+        Some(running) => (&mut running.task).await,
+        None => pending().await,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use dujiang_api::health::ReplicaHealth;
+    use dujiang_api::report::{DataState, StandbyReport};
+    use dujiang_api::{DcId, Epoch, Lsn, Position, Revision};
+
+    use super::*;
+
+    fn primary(flushed: u64, open: bool) -> ReplicaReport {
+        let standby = StandbyReport { streaming: true, flushed: Lsn(flushed), lag_bytes: flushed };
+        ReplicaReport {
+            revision: Revision(1),
+            epoch_seen: Epoch(1),
+            data: DataState::Present { primary_epoch: Some(Epoch(1)) },
+            health: ReplicaHealth::default(),
+            state: ReplicaState::Primary {
+                epoch: Epoch(1),
+                open,
+                confirmed: None,
+                standbys: BTreeMap::from([(DcId::new("b").unwrap(), standby)]),
+            },
+            position: Some(Position { timeline: 2, flushed: Lsn(flushed) }),
+            replayed: None,
+            promised_ms: flushed,
+            note: String::new(),
+            error: None,
+            drift: Vec::new(),
+            unverified: None,
+        }
+    }
+
+    #[test]
+    fn positions_are_significant_only_during_transitions() {
+        assert_eq!(significant_fields(primary(1, true), false), significant_fields(primary(2, true), false));
+        assert_ne!(significant_fields(primary(1, true), true), significant_fields(primary(2, true), true));
+        assert_ne!(significant_fields(primary(1, true), false), significant_fields(primary(1, false), false));
+    }
+}

@@ -1,0 +1,276 @@
+//! Periodic work of a replica's task: observations, lease updates, write probes, statistics and checkpoints.
+
+use std::time::Duration;
+
+use dujiang_api::unit::Phase;
+use dujiang_postgres::WalCompatibility;
+use dujiang_service::clock::boottime_ms;
+use dujiang_unit::agent::{self, Process};
+use dujiang_unit::lease::HeldLease;
+use tokio::time::Instant;
+
+use super::state::{FailureStreak, Joined, ROTATE_INTERVAL, ReplicaTask, save_flushed};
+use crate::actions;
+
+/// Observation interval during a transition.
+const FAST_POLL: Duration = Duration::from_millis(25);
+/// A standby that has not streamed for this long is compared with its upstream again.
+const RECHECK_UPSTREAM_AFTER: Duration = Duration::from_secs(1);
+const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Delay from accepting clients to the post-promotion checkpoint.
+const CHECKPOINT_AFTER: Duration = Duration::from_secs(2);
+
+impl ReplicaTask {
+    pub(super) fn on_upstream_checked(&mut self, result: &Joined<WalCompatibility>) {
+        self.not_streaming_since = Some(Instant::now());
+        // An unreachable upstream is no evidence of divergence.
+        if let Ok(Ok(compatibility)) = result {
+            self.set_compatibility(*compatibility);
+        }
+    }
+
+    /// Applies a grant. A primary's lease counts only once the guard has accepted it. A standby's lease
+    /// reaches the guard only at promotion, so that its expiry cannot stop a standby.
+    pub(super) async fn apply_lease(&mut self, held: HeldLease) {
+        let is_primary = match &self.local.process {
+            Process::Primary { epoch, .. } => *epoch == held.epoch,
+            _ => self.local.busy == Some(agent::PROMOTE),
+        };
+        if is_primary && let Err(error) = self.replica.lease(held.until_ms).await {
+            tracing::warn!(unit = %self.handle.unit, error = error.chain(), "the guard did not accept the lease");
+            return;
+        }
+        self.lease = Some(self.lease.map_or(held, |lease| lease.merge(held)));
+    }
+
+    pub(super) fn may_observe(&self) -> bool {
+        self.running.as_ref().is_none_or(|running| actions::may_observe(&running.action))
+    }
+
+    pub(super) fn on_observed(&mut self, result: Joined<Process>) {
+        let now = Instant::now();
+        self.observed = true;
+        match result {
+            Ok(Ok(process)) => {
+                let mut process = self.still_primary(process);
+                if self.replica.unverified().is_some() {
+                    // The state machine then applies and confirms the sync set again.
+                    self.confirmed = None;
+                }
+                if let Process::Primary { confirmed, healthy, .. } = &mut process {
+                    confirmed.clone_from(&self.confirmed);
+                    *healthy = boottime_ms() < self.healthy_until_ms;
+                } else {
+                    self.confirmed = None;
+                }
+                let streams =
+                    !matches!(process, Process::Standby { upstream: Some(_), streaming: false, .. });
+                self.not_streaming_since =
+                    if streams { None } else { self.not_streaming_since.or(Some(now)) };
+                self.local.process = process;
+                self.local.data = self.replica.data();
+                let health = self.replica.health();
+                if let (None, Some(cause)) = (&self.local.health.damage, &health.damage) {
+                    tracing::error!(unit = %self.handle.unit, cause, "the replica is damaged");
+                }
+                self.local.health = health;
+                self.stale = false;
+                if self.is_settled() {
+                    self.error = None;
+                }
+                if matches!(self.local.process, Process::Standby { .. }) {
+                    self.probe_failures = FailureStreak::default();
+                }
+            }
+            Ok(Err(error)) => {
+                tracing::error!(unit = %self.handle.unit, error = error.chain(), "cannot observe the replica");
+                self.reason = error.chain();
+                self.error = Some(error.chain());
+            }
+            Err(_) => {}
+        }
+        self.observe_at = now
+            + if self.is_settled() || now > self.transition_until {
+                self.renew_interval()
+            } else {
+                FAST_POLL
+            };
+    }
+
+    /// Treats an unresponsive primary as a primary while its guard runs, because it may still acknowledge
+    /// commits.
+    pub(super) fn still_primary(&self, observed: Process) -> Process {
+        match (&observed, &self.local.process) {
+            (Process::Starting, Process::Primary { .. }) => {}
+            _ => return observed,
+        }
+        let mut process = self.local.process.clone();
+        if let Process::Primary { standbys, .. } = &mut process {
+            standbys.clear();
+        }
+        process
+    }
+
+    pub(super) fn renew_interval(&self) -> Duration {
+        Duration::from_millis(self.context.timing.renew_ms)
+    }
+
+    /// True if the unit is serving and the replica is in its desired state.
+    pub(super) fn is_settled(&self) -> bool {
+        let Some(unit) = self.unit() else { return true };
+        let converged = match &self.local.process {
+            Process::Primary { open, applied, confirmed, .. } => *open && applied == confirmed,
+            Process::Standby { upstream, streaming, .. } => {
+                *streaming && upstream.as_ref() == Some(&unit.status.home)
+            }
+            _ => false,
+        };
+        converged && unit.status.phase == Phase::Serving && self.running.is_none()
+    }
+
+    pub(super) fn wake_at(&self) -> Instant {
+        let mut wake = self.rotate_at;
+        if self.observing.is_none() && self.may_observe() {
+            wake = wake.min(self.observe_at);
+        }
+        if self.probing.is_none() && self.is_primary() {
+            wake = wake.min(self.probe_at);
+        }
+        if self.may_enforce() {
+            wake = wake.min(self.enforce_at);
+        }
+        if self.collecting_stats.is_none() && self.may_collect_stats() {
+            wake = wake.min(self.stats_at);
+        }
+        let now = Instant::now();
+        if self.persisting.is_none() && self.persist_at > now {
+            wake = wake.min(self.persist_at);
+        }
+        if let Some(failed) = self.failed.as_ref().filter(|failed| failed.retry_at > now) {
+            wake = wake.min(failed.retry_at);
+        }
+        if let Some(left_ms) = self.lease_left_ms().filter(|left_ms| *left_ms > 0) {
+            wake = wake.min(now + Duration::from_millis(left_ms));
+        }
+        wake
+    }
+
+    /// Remaining lease of a primary; 0 if it has none or it has expired.
+    pub(super) fn lease_left_ms(&self) -> Option<u64> {
+        let Process::Primary { epoch, .. } = self.local.process else { return None };
+        let lease = self.lease.filter(|lease| lease.epoch == epoch);
+        Some(lease.map_or(0, |lease| lease.until_ms.saturating_sub(boottime_ms())))
+    }
+
+    /// True if PostgreSQL responds and no action is running.
+    fn may_collect_stats(&self) -> bool {
+        let responsive = matches!(self.local.process, Process::Primary { .. } | Process::Standby { .. });
+        responsive && self.running.is_none()
+    }
+
+    /// True if a configuration check may start: PostgreSQL runs, and no action is starting or stopping it.
+    fn may_enforce(&self) -> bool {
+        self.enforcing.is_none()
+            && self.may_observe()
+            && !matches!(self.local.process, Process::Stopped { .. })
+    }
+
+    pub(super) fn is_primary(&self) -> bool {
+        matches!(self.local.process, Process::Primary { .. })
+    }
+
+    /// Starts all periodic work that is due.
+    pub(super) async fn start_due_work(&mut self) {
+        let now = Instant::now();
+        if self.lease_left_ms() == Some(0)
+            && self.running.as_ref().is_some_and(|r| actions::may_cancel(&r.action))
+        {
+            // Stopping a primary without a lease takes precedence.
+            self.cancel_action().await;
+        }
+        if self.observing.is_none() && self.may_observe() && now >= self.observe_at {
+            let replica = self.replica.clone();
+            self.observing = Some(tokio::spawn(async move { replica.inspect().await }));
+        }
+        if self.probing.is_none() && self.is_primary() && now >= self.probe_at {
+            self.probe_at = now + self.renew_interval();
+            let replica = self.replica.clone();
+            self.probing = Some(tokio::spawn(async move { replica.write_probe().await }));
+        }
+        if self.collecting_stats.is_none() && self.may_collect_stats() && now >= self.stats_at {
+            self.stats_at = now + self.renew_interval();
+            let replica = self.replica.clone();
+            self.collecting_stats = Some(tokio::spawn(async move { replica.stats().await }));
+        }
+        if self.may_enforce() && now >= self.enforce_at {
+            self.enforce_at = now + self.renew_interval();
+            let replica = self.replica.clone();
+            self.enforcing = Some(tokio::spawn(async move { replica.enforce_configuration().await }));
+        }
+        if now >= self.certificate_check_at {
+            self.certificate_check_at = now + CERTIFICATE_CHECK_INTERVAL;
+            let (replica, unit) = (self.replica.clone(), self.handle.unit.clone());
+            tokio::spawn(async move {
+                if let Err(error) = replica.reload_certificate().await {
+                    tracing::warn!(%unit, error = error.chain(), "cannot reload the database certificate");
+                }
+            });
+        }
+        if now >= self.rotate_at {
+            self.rotate_at = now + ROTATE_INTERVAL;
+            tokio::spawn(save_flushed(self.replica.clone()));
+            let replica = self.replica.clone();
+            tokio::task::spawn_blocking(move || {
+                if let Err(error) = replica.rotate_log() {
+                    tracing::warn!(%error, "the log cannot be rotated");
+                }
+            });
+        }
+        self.recheck_upstream(now);
+        self.checkpoint(now);
+    }
+
+    pub(super) fn recheck_upstream(&mut self, now: Instant) {
+        let due = self.not_streaming_since.is_some_and(|since| now - since > RECHECK_UPSTREAM_AFTER);
+        if !due || self.checking_upstream.is_some() || self.running.is_some() {
+            return;
+        }
+        let Some(upstream) = self.replica.state().upstream else { return };
+        let replica = self.replica.clone();
+        self.checking_upstream = Some(tokio::spawn(async move { replica.resume_following(&upstream).await }));
+    }
+
+    /// Schedules a checkpoint after a promotion: a primary that crashes before its first checkpoint cannot be
+    /// rewound. The delay lets held requests use the disk first.
+    pub(super) fn checkpoint(&mut self, now: Instant) {
+        let Process::Primary { epoch, open: true, .. } = self.local.process else { return };
+        if self.checkpoint.0 < epoch {
+            self.checkpoint = (epoch, Some(now + CHECKPOINT_AFTER));
+        }
+        if self.checkpoint.1.is_some_and(|due| now >= due) {
+            self.checkpoint.1 = None;
+            let (replica, unit) = (self.replica.clone(), self.handle.unit.clone());
+            tokio::spawn(async move {
+                if let Err(error) = replica.checkpoint().await {
+                    tracing::warn!(%unit, error = error.chain(), "checkpoint failed");
+                }
+            });
+        }
+    }
+
+    pub(super) fn on_probed(&mut self, result: Joined<()>) {
+        self.probe_failures.record("write probe", &result);
+        match result {
+            Ok(Ok(())) => {
+                self.healthy_until_ms = boottime_ms() + self.context.timing.fresh_ms;
+                if let Process::Primary { healthy, .. } = &mut self.local.process {
+                    *healthy = true;
+                }
+            }
+            Ok(Err(error)) => {
+                tracing::warn!(unit = %self.handle.unit, error = error.chain(), "write probe failed");
+            }
+            Err(_) => {}
+        }
+    }
+}

@@ -1,0 +1,215 @@
+//! The state of a replica's task: its last observation, running action, lease and timers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dujiang_api::report::ReplicaReport;
+use dujiang_api::rpo::ReplicaStats;
+use dujiang_api::unit::{SyncSet, Unit};
+use dujiang_api::{Epoch, Revision};
+use dujiang_postgres::{PostgresError, Replica, WalCompatibility};
+use dujiang_service::clock::boottime_ms;
+use dujiang_unit::Timing;
+use dujiang_unit::agent::{Action, AgentView, LocalState, Process};
+use dujiang_unit::lease::HeldLease;
+use tokio::sync::{Notify, mpsc, watch};
+use tokio::task::{JoinError, JoinHandle};
+use tokio::time::Instant;
+
+use crate::actions::ActionOutcome;
+use crate::cache::ResourceCache;
+use crate::handle::ReplicaHandle;
+
+/// Duration of fast polling after a change.
+pub(super) const TRANSITION_WINDOW: Duration = Duration::from_secs(10);
+
+/// Longest retry delay after a failed action or disk write.
+pub(super) const RETRY_MAX: Duration = Duration::from_secs(2);
+
+pub(super) const ROTATE_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Inputs shared by all replica tasks.
+#[derive(Debug, Clone)]
+pub(crate) struct TaskContext {
+    pub(crate) timing: Timing,
+    pub(crate) resources: watch::Receiver<ResourceCache>,
+    /// Triggers an immediate report.
+    pub(crate) report_now: Arc<Notify>,
+    /// True when the data center is shut down.
+    pub(crate) stopping: watch::Receiver<bool>,
+}
+
+/// The action in progress.
+pub(super) struct RunningAction {
+    pub(super) action: Action,
+    pub(super) task: JoinHandle<Result<ActionOutcome, PostgresError>>,
+}
+
+/// The action that failed last.
+pub(super) struct FailedAction {
+    pub(super) action: Action,
+    pub(super) reason: String,
+    pub(super) delay: Duration,
+    pub(super) retry_at: Instant,
+}
+
+/// Consecutive failures of a periodic check.
+#[derive(Default)]
+pub(super) struct FailureStreak {
+    pub(super) count: u32,
+    /// The last error, from the second failure on: a single failure is normal while PostgreSQL stops.
+    pub(super) error: Option<String>,
+}
+
+impl FailureStreak {
+    pub(super) fn record(&mut self, name: &str, result: &Joined<()>) {
+        match result {
+            Ok(Ok(())) => *self = Self::default(),
+            Ok(Err(error)) => {
+                self.count = self.count.saturating_add(1);
+                self.error = (self.count > 1).then(|| format!("{name} failed: {}", error.chain()));
+            }
+            Err(_) => {}
+        }
+    }
+}
+
+pub(super) type Joined<T> = Result<Result<T, PostgresError>, JoinError>;
+
+pub(super) type Background<T> = Option<JoinHandle<Result<T, PostgresError>>>;
+
+pub(super) struct ReplicaTask {
+    pub(super) replica: Arc<Replica>,
+    pub(super) context: TaskContext,
+    pub(super) handle: Arc<ReplicaHandle>,
+    pub(super) granted: mpsc::Receiver<HeldLease>,
+    pub(super) local: LocalState,
+    /// The current lease; on a primary, only what the guard has accepted.
+    pub(super) lease: Option<HeldLease>,
+    /// The sync set confirmed by this agent process.
+    pub(super) confirmed: Option<SyncSet>,
+    pub(super) running: Option<RunningAction>,
+    pub(super) failed: Option<FailedAction>,
+    /// The last failed action or observation. It outlasts the restart that follows a failed promotion.
+    pub(super) error: Option<String>,
+    pub(super) enforcing: Background<()>,
+    pub(super) enforce_at: Instant,
+    pub(super) enforce_failures: FailureStreak,
+    pub(super) probe_failures: FailureStreak,
+    pub(super) persisting: Background<()>,
+    pub(super) persist_at: Instant,
+    pub(super) observing: Background<Process>,
+    /// True once there was an observation.
+    pub(super) observed: bool,
+    /// True from the end of an action to the next observation. No action starts meanwhile.
+    pub(super) stale: bool,
+    pub(super) observe_at: Instant,
+    pub(super) transition_until: Instant,
+    pub(super) probing: Background<()>,
+    pub(super) probe_at: Instant,
+    pub(super) collecting_stats: Option<JoinHandle<ReplicaStats>>,
+    pub(super) stats_at: Instant,
+    pub(super) stats: ReplicaStats,
+    pub(super) healthy_until_ms: u64,
+    pub(super) checking_upstream: Background<WalCompatibility>,
+    pub(super) not_streaming_since: Option<Instant>,
+    /// The last epoch served as primary, and when its checkpoint is due.
+    pub(super) checkpoint: (Epoch, Option<Instant>),
+    pub(super) rotate_at: Instant,
+    pub(super) certificate_check_at: Instant,
+    /// The significant part of the last report, and its renewal request.
+    pub(super) reported: Option<(ReplicaReport, Option<Epoch>)>,
+    pub(super) reason: String,
+    /// The unit's last processed revision.
+    pub(super) revision: Option<Revision>,
+}
+
+impl ReplicaTask {
+    pub(super) fn new(
+        replica: Arc<Replica>,
+        context: TaskContext,
+        handle: Arc<ReplicaHandle>,
+        granted: mpsc::Receiver<HeldLease>,
+    ) -> Self {
+        let now = Instant::now();
+        let state = replica.state();
+        let local = LocalState {
+            epoch_seen: state.epoch_seen,
+            primary_epoch: state.primary_epoch,
+            data: replica.data(),
+            process: Process::Starting,
+            diverged: false,
+            wal_removed: false,
+            health: replica.health(),
+            busy: None,
+        };
+        Self {
+            replica,
+            context,
+            handle,
+            granted,
+            local,
+            lease: None,
+            confirmed: None,
+            running: None,
+            failed: None,
+            error: None,
+            enforcing: None,
+            enforce_at: now,
+            enforce_failures: FailureStreak::default(),
+            probe_failures: FailureStreak::default(),
+            persisting: None,
+            persist_at: now,
+            observing: None,
+            observed: false,
+            stale: true,
+            observe_at: now,
+            transition_until: now + TRANSITION_WINDOW,
+            probing: None,
+            probe_at: now,
+            collecting_stats: None,
+            stats_at: now,
+            stats: ReplicaStats::default(),
+            healthy_until_ms: 0,
+            checking_upstream: None,
+            not_streaming_since: None,
+            checkpoint: (Epoch(0), None),
+            rotate_at: now + ROTATE_INTERVAL,
+            certificate_check_at: now,
+            reported: None,
+            reason: String::new(),
+            revision: None,
+        }
+    }
+
+    /// The unit, once the cache is synced. The cache file may be older than what the replica has acted on.
+    pub(super) fn unit(&self) -> Option<Arc<Unit>> {
+        let resources = self.context.resources.borrow();
+        resources.units.get(&self.handle.unit).filter(|_| resources.synced).cloned()
+    }
+
+    /// True if the unit is known not to exist any more.
+    pub(super) fn is_deleted(&self) -> bool {
+        let resources = self.context.resources.borrow();
+        resources.synced && !resources.units.contains_key(&self.handle.unit)
+    }
+
+    pub(super) fn view<'a>(&'a self, unit: Option<&'a Unit>) -> AgentView<'a> {
+        let (dc, local, promises) = (&self.handle.dc, &self.local, self.handle.promises());
+        AgentView { dc, unit, local, lease: self.lease, promises, now_ms: boottime_ms() }
+    }
+}
+
+pub(super) async fn save_flushed(replica: Arc<Replica>) {
+    if let Err(error) = replica.save_flushed().await {
+        tracing::warn!(unit = %replica.settings().unit, error = error.chain(), "cannot save the WAL position");
+    }
+}
+
+/// Aborts a task and waits for it to end.
+pub(super) async fn cancel<T>(task: &mut Option<JoinHandle<T>>) {
+    if let Some(task) = task.take() {
+        task.abort();
+        let _ = task.await;
+    }
+}

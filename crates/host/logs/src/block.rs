@@ -1,0 +1,55 @@
+//! Storage format of log lines: LZ4-compressed blocks of `ID JSON` lines.
+
+use std::fmt::Write as _;
+
+use crate::line::Line;
+
+/// Balances the compression ratio against the cost of reading a single line.
+const LINES_MAX: usize = 256;
+/// Uncompressed block size, unless a single line is longer.
+const BYTES_MAX: usize = 256 << 10;
+
+/// Packs lines into blocks. Returns the line IDs and compressed bytes of each.
+pub(crate) fn pack(lines: &[(i64, &Line)]) -> Vec<(Vec<i64>, Vec<u8>)> {
+    let mut blocks = Vec::new();
+    let (mut ids, mut text) = (Vec::new(), String::new());
+    for (id, line) in lines {
+        let json = serde_json::to_string(line).expect("log lines serialize");
+        if ids.len() == LINES_MAX || !ids.is_empty() && text.len() + json.len() > BYTES_MAX {
+            blocks.push((std::mem::take(&mut ids), compressed(&std::mem::take(&mut text))));
+        }
+        ids.push(*id);
+        let _ = writeln!(text, "{id} {json}");
+    }
+    if !ids.is_empty() {
+        blocks.push((ids, compressed(&text)));
+    }
+    blocks
+}
+
+fn compressed(text: &str) -> Vec<u8> {
+    lz4_flex::compress_prepend_size(text.as_bytes())
+}
+
+/// A decompressed block.
+pub(crate) struct Block(String);
+
+impl Block {
+    pub(crate) fn unpack(bytes: &[u8]) -> Result<Self, String> {
+        let text = lz4_flex::decompress_size_prepended(bytes).map_err(|error| error.to_string())?;
+        String::from_utf8(text).map(Self).map_err(|error| error.to_string())
+    }
+
+    pub(crate) fn line(&self, id: i64) -> Result<Line, String> {
+        let start = format!("{id} ");
+        let line = self.0.lines().find_map(|line| line.strip_prefix(&start));
+        let line = line.ok_or_else(|| format!("line {id} is missing from its block"))?;
+        serde_json::from_str(line).map_err(|error| error.to_string())
+    }
+
+    pub(crate) fn lines(&self) -> Result<Vec<Line>, String> {
+        let json = |line: &str| line.split_once(' ').map_or_else(String::new, |(_, json)| json.to_owned());
+        let lines = self.0.lines().map(|line| serde_json::from_str(&json(line)));
+        lines.collect::<Result<_, _>>().map_err(|error| error.to_string())
+    }
+}

@@ -1,0 +1,48 @@
+//! Errors of the log store.
+
+use std::path::PathBuf;
+
+/// Failure to store or search logs.
+#[derive(Debug, thiserror::Error)]
+pub enum Error {
+    /// A file system operation failed.
+    #[error("cannot access {path}")]
+    File {
+        /// The file or directory.
+        path: PathBuf,
+        /// The cause.
+        #[source]
+        source: std::io::Error,
+    },
+    /// A database operation on a segment failed.
+    #[error("cannot access log segment {path}")]
+    Segment {
+        /// The segment file.
+        path: PathBuf,
+        /// The cause.
+        #[source]
+        source: rusqlite::Error,
+    },
+    /// A segment's content is invalid.
+    #[error("log segment {path} is corrupt: {what}")]
+    Corrupt {
+        /// The segment file.
+        path: PathBuf,
+        /// Description of the corruption.
+        what: String,
+    },
+}
+
+impl Error {
+    /// Distinguishes corruption from transient errors such as a full disk.
+    pub(crate) fn is_corruption(&self) -> bool {
+        use rusqlite::ErrorCode::{DatabaseCorrupt, NotADatabase};
+        match self {
+            Self::Corrupt { .. } => true,
+            Self::Segment { source, .. } => {
+                matches!(source.sqlite_error_code(), Some(DatabaseCorrupt | NotADatabase))
+            }
+            Self::File { .. } => false,
+        }
+    }
+}

@@ -1,0 +1,152 @@
+//! Tails a directory of log files into the store.
+//!
+//! File offsets are committed with the lines, so a restart neither loses nor duplicates any.
+
+use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::{self, Read as _, Seek as _, SeekFrom};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use dujiang_api::DcId;
+use dujiang_api::error::chain;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::error::Error;
+use crate::parse::{self, Origin};
+use crate::segment::WriteBatch;
+use crate::store::Logs;
+
+/// Keeps the ingestion delay under two seconds, including the writers' buffering.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Delay after a failure such as a full disk.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+/// Bytes read per file and poll, so that one busy file cannot starve the others.
+const CHUNK_BYTES: u64 = 1 << 20;
+/// Bytes buffered before a commit.
+const BATCH_BYTES: usize = 4 << 20;
+/// Length of the prefix that fingerprints a file; it includes the first timestamp.
+const HEAD_BYTES: u64 = 64;
+
+/// Read position in a file.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+struct Position {
+    /// Fingerprint for detecting rotation.
+    head: Vec<u8>,
+    offset: u64,
+}
+
+impl Logs {
+    /// Ingests the `*.log` files in a directory until cancelled.
+    pub async fn follow(&self, dc: DcId, dir: PathBuf) {
+        loop {
+            let (logs, dc, dir) = (self.clone(), dc.clone(), dir.clone());
+            let read = tokio::task::spawn_blocking(move || logs.poll_files(&dc, &dir)).await;
+            let delay = match read {
+                Ok(Ok(true)) => continue,
+                Ok(Ok(false)) => POLL_INTERVAL,
+                Ok(Err(error)) => {
+                    tracing::error!(error = chain(&error), "cannot store logs; retrying");
+                    RETRY_DELAY
+                }
+                Err(_) => return, // The runtime is shutting down.
+            };
+            tokio::time::sleep(delay).await;
+        }
+    }
+
+    /// Polls every file once. Returns true if more data is pending.
+    fn poll_files(&self, dc: &DcId, dir: &Path) -> Result<bool, Error> {
+        let mut batch = WriteBatch { local: true, ..WriteBatch::default() };
+        let (mut bytes, mut more) = (0, false);
+        for (name, path) in files(dir) {
+            let source = format!("file {}", path.display());
+            let last =
+                self.position(&source).and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default();
+            let read = match read_new(&path, &last) {
+                Ok(read) => read,
+                Err(error) => {
+                    tracing::warn!(%error, path = %path.display(), "cannot read the log file");
+                    continue;
+                }
+            };
+            if read.position == last {
+                continue;
+            }
+            more |= read.more;
+            bytes += read.text.len();
+            batch.lines.append(&mut parse::read(&Origin::new(dc, &name), &read.text, Timestamp::now()));
+            let position = serde_json::to_string(&read.position).expect("positions serialize");
+            batch.positions.insert(source, position);
+            if bytes >= BATCH_BYTES {
+                self.commit(std::mem::replace(
+                    &mut batch,
+                    WriteBatch { local: true, ..WriteBatch::default() },
+                ))?;
+                bytes = 0;
+            }
+        }
+        self.commit(batch)?;
+        Ok(more)
+    }
+}
+
+/// Log files by their stem.
+fn files(dir: &Path) -> BTreeMap<String, PathBuf> {
+    let entries = std::fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
+    let logs = entries.filter(|path| path.extension().is_some_and(|extension| extension == "log"));
+    logs.filter_map(|path| Some((path.file_stem()?.to_str()?.to_owned(), path))).collect()
+}
+
+/// Newly read text.
+struct Chunk {
+    text: String,
+    position: Position,
+    more: bool,
+}
+
+/// Reads new text. After a rotation, finishes the `.1` file first.
+fn read_new(path: &Path, last: &Position) -> io::Result<Chunk> {
+    let mut file = File::open(path)?;
+    if is_same(&mut file, last)? {
+        return read_from(file, last);
+    }
+    let mut rotated = path.as_os_str().to_owned();
+    rotated.push(".1");
+    if let Ok(mut file) = File::open(rotated) {
+        // A different fingerprint means several rotations, so this file is entirely unread.
+        let from = if is_same(&mut file, last)? { last.clone() } else { Position::default() };
+        let read = read_from(file, &from)?;
+        if read.position.offset > from.offset {
+            return Ok(Chunk { more: true, ..read });
+        }
+    }
+    read_from(file, &Position::default())
+}
+
+fn is_same(file: &mut File, last: &Position) -> io::Result<bool> {
+    let size = file.metadata()?.len();
+    let mut head = Vec::new();
+    file.seek(SeekFrom::Start(0))?;
+    file.take(last.head.len() as u64).read_to_end(&mut head)?;
+    Ok(size >= last.offset && head == last.head)
+}
+
+fn read_from(mut file: File, from: &Position) -> io::Result<Chunk> {
+    let mut head = Vec::new();
+    file.seek(SeekFrom::Start(0))?;
+    (&file).take(HEAD_BYTES).read_to_end(&mut head)?;
+    let mut bytes = Vec::new();
+    file.seek(SeekFrom::Start(from.offset))?;
+    (&file).take(CHUNK_BYTES).read_to_end(&mut bytes)?;
+    let full = bytes.len() as u64 == CHUNK_BYTES;
+    // Leave an incomplete line for the next poll, unless it fills the chunk.
+    let end = match bytes.iter().rposition(|byte| *byte == b'\n') {
+        Some(end) => end + 1,
+        None if full => bytes.len(),
+        None => 0,
+    };
+    let text = String::from_utf8_lossy(&bytes[..end]).into_owned();
+    Ok(Chunk { text, position: Position { head, offset: from.offset + end as u64 }, more: full })
+}

@@ -1,0 +1,134 @@
+//! The normalized log line and its severity.
+
+use std::borrow::Cow;
+use std::collections::BTreeMap;
+use std::fmt;
+use std::str::FromStr;
+
+use dujiang_api::{DcId, UnitId};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+/// Severity, ordered from lowest to highest.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Level {
+    /// Fine-grained tracing.
+    Trace,
+    /// Diagnostic detail.
+    Debug,
+    /// Normal operation.
+    Info,
+    /// May need attention.
+    Warn,
+    /// Needs attention.
+    Error,
+}
+
+impl Level {
+    /// All levels in ascending severity.
+    pub const ALL: [Self; 5] = [Self::Trace, Self::Debug, Self::Info, Self::Warn, Self::Error];
+
+    /// The lowercase name.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Trace => "trace",
+            Self::Debug => "debug",
+            Self::Info => "info",
+            Self::Warn => "warn",
+            Self::Error => "error",
+        }
+    }
+}
+
+impl fmt::Display for Level {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(self.as_str())
+    }
+}
+
+/// An unknown level name.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("unknown log level {0:?}; expected error, warn, info, debug or trace")]
+pub struct LevelError(String);
+
+impl FromStr for Level {
+    type Err = LevelError;
+
+    fn from_str(word: &str) -> Result<Self, LevelError> {
+        let result = Self::ALL.into_iter().find(|level| level.as_str().eq_ignore_ascii_case(word));
+        result.ok_or_else(|| LevelError(word.to_owned()))
+    }
+}
+
+/// A log line, normalized from any supported format.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct Line {
+    /// Timestamp from the writing process.
+    #[schema(value_type = String, format = DateTime)]
+    pub time: Timestamp,
+    /// Originating data center.
+    pub dc: DcId,
+    /// Related unit, if any.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unit: Option<UnitId>,
+    /// Writing process: `gateway`, `agent`, `control`, `postgres` or an application's name.
+    pub process: String,
+    /// Severity.
+    pub level: Level,
+    /// Message text.
+    pub message: String,
+    /// W3C trace ID: 32 hexadecimal digits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub trace: Option<String>,
+    /// Additional structured fields.
+    #[serde(default)]
+    #[schema(value_type = std::collections::BTreeMap<String, Value>)]
+    pub fields: BTreeMap<String, Value>,
+}
+
+/// Human-readable form without the origin: `2026-12-18T19:20:00.123Z WARN rejected status=422`.
+impl fmt::Display for Line {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:.3} {:>5} {}", self.time, self.level.as_str().to_uppercase(), self.message)?;
+        let unit = self.unit.as_ref().map(|unit| ("unit", Cow::from(unit.as_str())));
+        let trace = self.trace.as_ref().map(|trace| ("trace", Cow::from(trace)));
+        let fields = self.fields.iter().map(|(name, value)| (name.as_str(), text_of(value)));
+        for (name, value) in fields.chain(unit).chain(trace) {
+            if value.contains(char::is_whitespace) {
+                write!(f, " {name}={value:?}")?;
+            } else {
+                write!(f, " {name}={value}")?;
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The text of a field's value: that of a string without quotes, anything else as JSON.
+pub(crate) fn text_of(value: &Value) -> Cow<'_, str> {
+    match value {
+        Value::String(text) => text.into(),
+        other => other.to_string().into(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn json_and_display_formats() {
+        let text = r#"{"time":"2026-12-18T19:20:00.5Z","dc":"chengdu-1","unit":"unit-1","process":"shop","level":"warn","message":"m","trace":"4bf92f3577b34da6a3ce929d0e0e4736","fields":{"a":1}}"#;
+        let line: Line = serde_json::from_str(text).unwrap();
+        assert_eq!(serde_json::to_string(&line).unwrap(), text);
+        assert_eq!(
+            line.to_string(),
+            "2026-12-18T19:20:00.500Z  WARN m a=1 unit=unit-1 trace=4bf92f3577b34da6a3ce929d0e0e4736"
+        );
+        assert_eq!("WARN".parse(), Ok(Level::Warn));
+        assert!(Level::Error > Level::Info && "fatal".parse::<Level>().is_err());
+    }
+}

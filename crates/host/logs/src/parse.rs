@@ -1,0 +1,317 @@
+//! Parses log files: JSON lines (platform processes, access logs, etcd), PostgreSQL's text format, and plain
+//! text.
+
+use std::borrow::Cow;
+
+use dujiang_api::{DcId, UnitId};
+use jiff::Timestamp;
+use serde_json::{Map, Value};
+
+use crate::line::{Level, Line};
+
+/// Longer lines are truncated.
+const LINE_BYTES_MAX: usize = 64 << 10;
+/// File name prefix of database logs.
+const POSTGRES: &str = "postgres";
+
+/// The source of a log, derived from its file name.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Origin {
+    dc: DcId,
+    process: String,
+    unit: Option<UnitId>,
+    /// Application instance name, added as a field.
+    instance: Option<String>,
+}
+
+impl Origin {
+    /// `postgres-unit-1` is the database of `unit-1`, `shop-0` the first instance of `shop`.
+    pub(crate) fn new(dc: &DcId, name: &str) -> Self {
+        let unit = name.strip_prefix(POSTGRES).and_then(|rest| UnitId::new(rest.strip_prefix('-')?).ok());
+        let numbered =
+            name.rsplit_once('-').filter(|(_, number)| number.bytes().all(|byte| byte.is_ascii_digit()));
+        let (process, instance) = match (&unit, numbered) {
+            (Some(_), _) => (POSTGRES, None),
+            (None, Some((program, _))) => (program, Some(name.to_owned())),
+            (None, None) => (name, None),
+        };
+        Self { dc: dc.clone(), process: process.to_owned(), unit, instance }
+    }
+
+    fn line(&self, time: Timestamp, level: Level, message: String) -> Line {
+        Line {
+            time,
+            dc: self.dc.clone(),
+            unit: self.unit.clone(),
+            process: self.process.clone(),
+            level,
+            message,
+            trace: None,
+            fields: self.instance.iter().map(|name| ("instance".to_owned(), name.clone().into())).collect(),
+        }
+    }
+}
+
+/// Parses complete lines. A line without a timestamp inherits the previous line's, or `now`.
+pub(crate) fn read(origin: &Origin, text: &str, now: Timestamp) -> Vec<Line> {
+    let mut lines: Vec<Line> = Vec::new();
+    for text in text.lines().filter(|text| !text.trim().is_empty()) {
+        let text = truncate(text);
+        if let Some(line) = json(origin, text) {
+            lines.push(line);
+        } else if let Some(entry) = Postgres::read(text) {
+            entry.add_to(&mut lines, origin);
+        } else if let Some(rest) = text.strip_prefix('\t').filter(|_| !lines.is_empty()) {
+            // Continuation line of a PostgreSQL message.
+            let last = lines.last_mut().expect("checked to be non-empty");
+            if last.message.len() + rest.len() < LINE_BYTES_MAX {
+                last.message.push('\n');
+                last.message.push_str(rest);
+            }
+        } else {
+            let time = lines.last().map_or(now, |last| last.time);
+            let level = if text.contains(" panicked at ") { Level::Error } else { Level::Info };
+            lines.push(origin.line(time, level, text.to_owned()));
+        }
+    }
+    lines
+}
+
+/// Formats a JSON log line for humans. Other text is returned unchanged.
+pub fn readable(text: &str) -> Cow<'_, str> {
+    let nowhere = DcId::new("nowhere").expect("a valid name");
+    json(&Origin::new(&nowhere, ""), text).map_or(Cow::Borrowed(text), |line| line.to_string().into())
+}
+
+fn truncate(text: &str) -> &str {
+    let mut end = text.len().min(LINE_BYTES_MAX);
+    while !text.is_char_boundary(end) {
+        end -= 1;
+    }
+    &text[..end]
+}
+
+/// Maps the level names of PostgreSQL and etcd.
+fn level_of(word: &str) -> Level {
+    match word {
+        "DETAIL" | "HINT" | "LOG" | "NOTICE" => Level::Info,
+        "WARNING" | "warning" => Level::Warn,
+        "FATAL" | "PANIC" | "fatal" | "panic" | "dpanic" => Level::Error,
+        _ if word.starts_with("DEBUG") => Level::Debug,
+        _ => word.parse().unwrap_or(Level::Info),
+    }
+}
+
+fn json(origin: &Origin, text: &str) -> Option<Line> {
+    let mut fields: Map<String, Value> = text.starts_with('{').then(|| serde_json::from_str(text).ok())??;
+    // Merge the fields of the enclosing tracing span.
+    if let Some(Value::Object(span)) = fields.remove("span") {
+        for (name, value) in span.into_iter().filter(|(name, _)| name != "name") {
+            fields.entry(name).or_insert(value);
+        }
+    }
+    let mut take = |names: &[&str]| {
+        let name = names.iter().find(|name| fields.get(**name).is_some_and(Value::is_string))?;
+        fields.remove(*name).and_then(|value| value.as_str().map(str::to_owned))
+    };
+    let time = take(&["timestamp", "at", "ts"])?.parse().ok()?;
+    let level = take(&["level"]).map(|level| level_of(&level));
+    let message = take(&["message", "msg"]);
+    let trace = take(&["trace"]);
+    let unit = take(&["unit"]);
+    fields.retain(|_, value| !value.is_null());
+    let status = fields.get("status").and_then(Value::as_u64);
+    let failed = message.is_none() && status.is_some_and(|status| status >= 500);
+    let level = level.unwrap_or(if failed { Level::Warn } else { Level::Info });
+    let mut line = origin.line(time, level, message.unwrap_or_else(|| request(&fields)));
+    line.trace = trace;
+    match unit.map(UnitId::new) {
+        Some(Ok(unit)) => line.unit = Some(unit),
+        Some(Err(error)) => drop(fields.insert("unit".to_owned(), error.value.into())),
+        None => {}
+    }
+    line.fields.extend(fields);
+    Some(line)
+}
+
+/// Message for an access log entry: `POST /v1/orders 201`.
+fn request(fields: &Map<String, Value>) -> String {
+    let parts = ["method", "path", "status"].into_iter().filter_map(|name| fields.get(name));
+    let parts: Vec<_> = parts.map(crate::line::text_of).collect();
+    parts.join(" ")
+}
+
+/// 32 hexadecimal digits, as in a `traceparent`.
+fn is_trace(word: &str) -> bool {
+    word.len() == 32 && word.bytes().all(|byte| matches!(byte, b'0'..=b'9' | b'a'..=b'f'))
+}
+
+/// A PostgreSQL line with the agent's `log_line_prefix`: `%m [%p] %e %q%a %u@%d `.
+struct Postgres<'t> {
+    time: Timestamp,
+    pid: &'t str,
+    state: &'t str,
+    trace: Option<&'t str>,
+    /// Application, user and database; empty for PostgreSQL's own processes.
+    session: &'t str,
+    severity: &'t str,
+    message: &'t str,
+}
+
+impl<'t> Postgres<'t> {
+    fn read(text: &'t str) -> Option<Self> {
+        let (time, rest) = text.split_once(" UTC [")?;
+        let time = format!("{time}Z").parse().ok()?;
+        let (pid, rest) = rest.split_once("] ")?;
+        let (state, rest) = rest.split_once(' ')?;
+        let (before, message) = rest.split_once(":  ")?;
+        let (session, severity) = before.rsplit_once(' ').unwrap_or(("", before));
+        severity.starts_with(|char: char| char.is_ascii_uppercase()).then_some(())?;
+        // The SDK prefixes `application_name` with the trace ID of a sampled request.
+        let named = session.split_once(' ').filter(|(first, _)| is_trace(first));
+        let (trace, session) = named.map_or((None, session), |(trace, rest)| (Some(trace), rest));
+        Some(Self { time, pid, state, trace, session: session.trim(), severity, message })
+    }
+
+    /// Appends the line, or merges DETAIL, HINT and similar lines into the preceding one.
+    fn add_to(self, lines: &mut Vec<Line>, origin: &Origin) {
+        let is_detail =
+            ["DETAIL", "HINT", "STATEMENT", "CONTEXT", "QUERY", "LOCATION"].contains(&self.severity);
+        if is_detail
+            && let Some(last) = lines.last_mut()
+            && last.fields.get("pid").is_some_and(|pid| pid == self.pid)
+        {
+            last.fields.insert(self.severity.to_lowercase(), self.message.into());
+            return;
+        }
+        let mut line = origin.line(self.time, level_of(self.severity), self.message.to_owned());
+        line.trace = self.trace.map(str::to_owned);
+        line.fields.insert("pid".to_owned(), self.pid.into());
+        if self.state != "00000" {
+            line.fields.insert("sqlstate".to_owned(), self.state.into());
+        }
+        if !self.session.is_empty() {
+            line.fields.insert("session".to_owned(), self.session.into());
+        }
+        lines.push(line);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use serde_json::json;
+
+    use super::*;
+
+    fn read_one(name: &str, text: &str) -> Line {
+        let dc = "chengdu-1".parse().unwrap();
+        let mut lines = read(&Origin::new(&dc, name), text, Timestamp::UNIX_EPOCH);
+        assert_eq!(lines.len(), 1, "{lines:?}");
+        lines.remove(0)
+    }
+
+    #[test]
+    fn derives_origin_from_file_name() {
+        let dc: DcId = "chengdu-1".parse().unwrap();
+        let cases = [
+            ("gateway", "gateway", None),
+            ("shop-0", "shop", None),
+            ("postgres-unit-1", "postgres", Some("unit-1")),
+            ("core-shop-12", "core-shop", None),
+        ];
+        for (name, process, unit) in cases {
+            let origin = Origin::new(&dc, name);
+            assert_eq!((origin.process.as_str(), origin.unit.as_ref().map(UnitId::as_str)), (process, unit));
+        }
+    }
+
+    #[test]
+    fn merges_span_fields() {
+        let line = read_one(
+            "shop-0",
+            r#"{"timestamp":"2026-12-18T19:20:00.123456Z","level":"WARN","message":"refused","code":7,"unit":"unit-2","target":"shop","span":{"name":"request","trace":"4bf9"}}"#,
+        );
+        assert_eq!(
+            (line.level, line.message.as_str(), line.trace.as_deref()),
+            (Level::Warn, "refused", Some("4bf9"))
+        );
+        assert_eq!(line.unit.unwrap().as_str(), "unit-2");
+        assert_eq!(
+            line.fields,
+            BTreeMap::from(
+                [("code", json!(7)), ("instance", json!("shop-0")), ("target", json!("shop"))]
+                    .map(|(name, value)| (name.to_owned(), value))
+            )
+        );
+    }
+
+    #[test]
+    fn parses_access_log() {
+        let text = r#"{"at":"2026-12-18T19:20:00Z","method":"POST","path":"/v1/x","status":503,"unit":null,"upstream":null}"#;
+        let line = read_one("gateway", text);
+        assert_eq!((line.message.as_str(), line.level, line.unit), ("POST /v1/x 503", Level::Warn, None));
+        assert!(!line.fields.contains_key("upstream"));
+    }
+
+    #[test]
+    fn parses_etcd_log() {
+        let line = read_one(
+            "etcd",
+            r#"{"level":"fatal","ts":"2026-12-18T19:20:00.123Z","caller":"a.go:1","msg":"gone"}"#,
+        );
+        assert_eq!((line.level, line.message.as_str()), (Level::Error, "gone"));
+    }
+
+    #[test]
+    fn merges_postgres_detail_lines() {
+        let prefix = "2026-12-18 19:20:00.123 UTC [71] 23505 shop shop@shop";
+        let text = format!(
+            "{prefix} ERROR:  duplicate key\n\tin two lines\n{prefix} DETAIL:  Key (id)=(1) exists.\n\
+             {prefix} STATEMENT:  insert into x:  y\n"
+        );
+        let line = read_one("postgres-unit-1", &text);
+        assert_eq!((line.level, line.message.as_str()), (Level::Error, "duplicate key\nin two lines"));
+        assert_eq!(line.time.to_string(), "2026-12-18T19:20:00.123Z");
+        let fields =
+            ["sqlstate", "detail", "statement", "session"].map(|name| line.fields[name].as_str().unwrap());
+        assert_eq!(fields, ["23505", "Key (id)=(1) exists.", "insert into x:  y", "shop shop@shop"]);
+        let text = "2026-12-18 19:20:00.123 UTC [7] 00000 LOG:  database system is ready";
+        assert_eq!(read_one("postgres-unit-1", text).fields.keys().collect::<Vec<_>>(), ["pid"]);
+    }
+
+    #[test]
+    fn extracts_trace_from_postgres_log() {
+        let trace = "4bf92f3577b34da6a3ce929d0e0e4736";
+        let text = format!(
+            "2026-12-18 19:20:00.123 UTC [71] 00000 {trace} shop shop@shop LOG:  duration: 1204.3 ms  execute s7: SELECT 1"
+        );
+        let line = read_one("postgres-unit-1", &text);
+        assert_eq!((line.trace.as_deref(), &line.fields["session"]), (Some(trace), &json!("shop shop@shop")));
+        assert_eq!(line.message, "duration: 1204.3 ms  execute s7: SELECT 1");
+        let other = read_one("postgres-unit-1", &text.replace(&format!("{trace} "), ""));
+        assert_eq!((other.trace, &other.fields["session"]), (None, &json!("shop shop@shop")));
+    }
+
+    #[test]
+    fn preserves_unknown_formats() {
+        let dc = "chengdu-1".parse().unwrap();
+        let text = "{broken\n\nthread 'main' panicked at src/main.rs:1:1:\n";
+        let lines = read(&Origin::new(&dc, "agent"), text, Timestamp::UNIX_EPOCH);
+        let read: Vec<_> = lines.iter().map(|line| (line.level, line.message.as_str())).collect();
+        assert_eq!(
+            read,
+            [(Level::Info, "{broken"), (Level::Error, "thread 'main' panicked at src/main.rs:1:1:")]
+        );
+        let long = read_one("agent", &"é".repeat(LINE_BYTES_MAX));
+        assert_eq!(long.message.len(), LINE_BYTES_MAX);
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn arbitrary_input_never_panics(text in "\\PC*") {
+            read(&Origin::new(&"chengdu-1".parse().unwrap(), "x"), &text, Timestamp::UNIX_EPOCH);
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! Exactly-once log replication between data centers.
+//!
+//! The store doubles as the send queue. Block IDs increase monotonically and the receiver acknowledges its
+//! offset per sender, so replication catches up after any outage within the retention period.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dujiang_api::DcId;
+use dujiang_api::error::chain;
+use serde::{Deserialize, Serialize};
+use tokio::sync::broadcast::error::RecvError;
+use utoipa::ToSchema;
+
+use crate::error::Error;
+use crate::line::Line;
+use crate::segment::WriteBatch;
+use crate::store::Logs;
+
+const BATCH_LINES: usize = 2_000;
+/// Size limit of a batch, far above the typical size.
+pub(crate) const BATCH_BYTES_MAX: usize = 16 << 20;
+const BATCH_DELAY: Duration = Duration::from_millis(250);
+pub(crate) const TIMEOUT: Duration = Duration::from_secs(10);
+const BACKOFF_MIN: Duration = Duration::from_millis(500);
+const BACKOFF_MAX: Duration = Duration::from_secs(15);
+
+/// A batch of replicated lines.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct LogBatch {
+    /// The sending data center.
+    pub from: DcId,
+    /// The offset that this batch follows. The receiver ignores the batch if its own offset differs.
+    pub after: i64,
+    /// The offset after this batch.
+    pub to: i64,
+    /// The lines.
+    pub lines: Vec<Line>,
+}
+
+/// The receiver's offset for one sender.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AckOffset {
+    /// `to` of the last accepted batch, or 0.
+    pub offset: i64,
+}
+
+/// A destination for log batches.
+pub(crate) trait Receiver: Send + Sync {
+    /// Sends a batch and returns the acknowledged offset.
+    fn send(&self, batch: &LogBatch) -> impl Future<Output = Result<i64, reqwest::Error>> + Send;
+
+    fn name(&self) -> &str;
+}
+
+/// The telemetry collector of another data center.
+struct PeerCollector {
+    url: String,
+    client: reqwest::Client,
+}
+
+impl Receiver for PeerCollector {
+    async fn send(&self, batch: &LogBatch) -> Result<i64, reqwest::Error> {
+        let response = self.client.post(&self.url).timeout(TIMEOUT).json(batch).send().await?;
+        Ok(response.error_for_status()?.json::<AckOffset>().await?.offset)
+    }
+
+    fn name(&self) -> &str {
+        &self.url
+    }
+}
+
+impl Logs {
+    /// Replicates local lines to the collector at `url` until cancelled.
+    pub async fn send_to(&self, from: DcId, url: &str, client: reqwest::Client) {
+        let url = format!("{}/v1/logs", url.trim_end_matches('/'));
+        // The response to the first, empty batch supplies the real offset.
+        self.deliver(from, 0, &PeerCollector { url, client }).await;
+    }
+
+    /// Sends batches sequentially, starting with an empty one.
+    pub(crate) async fn deliver(&self, from: DcId, mut after: i64, receiver: &impl Receiver) {
+        let mut batch = Some(LogBatch { from: from.clone(), after, to: after, lines: Vec::new() });
+        let mut delay = BACKOFF_MIN;
+        loop {
+            // Subscribe before reading, so that no append is missed.
+            let mut appended = self.tail();
+            if let Some(batch) = &batch {
+                match receiver.send(batch).await {
+                    Ok(acked) => {
+                        (after, delay) = (acked, BACKOFF_MIN);
+                        self.record_ack(receiver.name(), acked);
+                    }
+                    Err(error) => {
+                        tracing::warn!(error = chain(&error), "cannot send logs; retrying");
+                        tokio::time::sleep(delay).await;
+                        delay = (delay * 2).min(BACKOFF_MAX);
+                        continue;
+                    }
+                }
+            }
+            let (logs, from) = (self.clone(), from.clone());
+            let next = tokio::task::spawn_blocking(move || logs.next_batch(from, after)).await;
+            batch = match next {
+                Ok(Ok(next)) => next,
+                Ok(Err(error)) => {
+                    tracing::error!(error = chain(&error), "cannot read logs for replication");
+                    tokio::time::sleep(BACKOFF_MAX).await;
+                    None
+                }
+                Err(_) => return, // The runtime is shutting down.
+            };
+            if batch.is_none() {
+                if let Err(RecvError::Closed) = appended.recv().await {
+                    return;
+                }
+                tokio::time::sleep(BATCH_DELAY).await;
+            }
+        }
+    }
+
+    /// Reads the next local lines after the offset.
+    fn next_batch(&self, from: DcId, after: i64) -> Result<Option<LogBatch>, Error> {
+        let mut batch = LogBatch { from, after, to: after, lines: Vec::new() };
+        let segments = self.segments()?;
+        for (number, segment) in segments.iter().enumerate() {
+            if segments.get(number + 1).is_some_and(|next| !next.begins_after(after)) {
+                continue;
+            }
+            let Some(reader) = segment.reader()? else { continue };
+            while let Some((block, mut lines)) = reader.local_block_after(batch.to)? {
+                batch.to = block;
+                batch.lines.append(&mut lines);
+                if batch.lines.len() >= BATCH_LINES {
+                    return Ok(Some(batch));
+                }
+            }
+        }
+        Ok((batch.to > after).then_some(batch))
+    }
+
+    /// Stores a replicated batch unless it is a duplicate or leaves a gap. Blocks.
+    pub(crate) fn ingest(&self, batch: LogBatch) -> Result<AckOffset, Error> {
+        let source = format!("collector {}", batch.from);
+        // A retry can arrive while the original is still being written.
+        let _guard = self.lock_ingest();
+        let acked = self.position(&source).and_then(|text| text.parse().ok()).unwrap_or(0);
+        if batch.after != acked || batch.to <= acked {
+            return Ok(AckOffset { offset: acked });
+        }
+        let positions = BTreeMap::from([(source, batch.to.to_string())]);
+        self.commit(WriteBatch { lines: batch.lines, local: false, positions })?;
+        Ok(AckOffset { offset: batch.to })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::Limits;
+    use crate::testing::line;
+
+    #[test]
+    fn ingests_exactly_once() {
+        let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+        let [source, replica] = dirs.each_ref().map(|dir| Logs::open(dir.path(), Limits::default()).unwrap());
+        let dc: DcId = "chengdu-1".parse().unwrap();
+        let next = |after| source.next_batch(dc.clone(), after).unwrap();
+        assert_eq!(next(0), None);
+        source.append(vec![line("2026-12-18T10:00:00Z", "one")]).unwrap();
+        source
+            .commit(WriteBatch {
+                lines: vec![line("2026-12-18T10:00:00Z", "of others")],
+                ..WriteBatch::default()
+            })
+            .unwrap();
+        let first = next(0).unwrap();
+        let acked = replica.ingest(first.clone()).unwrap().offset;
+        assert_eq!((acked, first.lines.len()), (first.to, 1));
+        source.append(vec![line("2026-12-18T10:00:01Z", "two")]).unwrap();
+        let second = next(acked).unwrap();
+        // Duplicate and out-of-order batches return the current offset.
+        assert_eq!(replica.ingest(first.clone()).unwrap().offset, acked);
+        let early = LogBatch { after: second.to, to: second.to + 1, ..second.clone() };
+        assert_eq!(replica.ingest(early).unwrap().offset, acked);
+        assert_eq!(replica.ingest(second).unwrap().offset, next(acked).unwrap().to);
+        assert_eq!(replica.counts().lines, 2);
+        // Replicated lines are not forwarded.
+        assert_eq!(replica.next_batch("chengdu-2".parse().unwrap(), 0).unwrap(), None);
+    }
+}

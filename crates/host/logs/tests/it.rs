@@ -1,0 +1,277 @@
+//! Integration tests of file tailing, the HTTP API, replication, and Loki and OTLP export.
+
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+use std::fs::{self, File, OpenOptions};
+use std::future::Future;
+use std::io::Write as _;
+use std::net::SocketAddr;
+use std::path::Path;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use axum::http::StatusCode;
+use axum::routing::post;
+use axum::{Json, Router};
+use dujiang_api::DcId;
+use dujiang_logs::{Cursor, Filter, Limits, Line, Logs, Page};
+use dujiang_pki::plain_http_client;
+use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
+use serde_json::Value;
+use tempfile::TempDir;
+use tokio::net::TcpListener;
+use tokio::task::{AbortHandle, JoinSet};
+
+const DEADLINE: Duration = Duration::from_secs(60);
+
+async fn wait_for<T>(what: &str, mut poll: impl AsyncFnMut() -> Option<T>) -> T {
+    let start = Instant::now();
+    loop {
+        if let Some(result) = poll().await {
+            return result;
+        }
+        assert!(start.elapsed() < DEADLINE, "timed out waiting for {what}");
+        tokio::time::sleep(Duration::from_millis(20)).await;
+    }
+}
+
+/// One data center's log files, store and background tasks.
+struct Node {
+    dir: TempDir,
+    dc: DcId,
+    logs: Logs,
+    tasks: JoinSet<()>,
+}
+
+impl Node {
+    fn new(dc: &str) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("log")).unwrap();
+        let logs = Logs::open(&dir.path().join("store"), Limits::default()).unwrap();
+        Self { dir, dc: dc.parse().unwrap(), logs, tasks: JoinSet::new() }
+    }
+
+    fn spawn(&mut self, task: impl Future<Output = ()> + Send + 'static) -> AbortHandle {
+        self.tasks.spawn(task)
+    }
+
+    fn follow(&mut self) {
+        let (logs, dc, dir) = (self.logs.clone(), self.dc.clone(), self.dir.path().join("log"));
+        self.spawn(async move { logs.follow(dc, dir).await });
+    }
+
+    fn serve(&mut self, listener: TcpListener) -> AbortHandle {
+        let router = self.logs.router();
+        self.spawn(async move { axum::serve(listener, router).await.unwrap() })
+    }
+
+    /// Aborts all tasks and reopens the store.
+    async fn restart(&mut self) {
+        self.tasks.shutdown().await;
+        let store_dir = self.dir.path().join("store");
+        self.logs = Logs::open(&store_dir, Limits::default()).unwrap();
+    }
+
+    fn write(&self, file: &str, text: &str) {
+        let path = self.dir.path().join("log").join(file);
+        OpenOptions::new().create(true).append(true).open(path).unwrap().write_all(text.as_bytes()).unwrap();
+    }
+
+    fn messages(&self, query: &str) -> Vec<String> {
+        let filter = Filter::parse(query).unwrap();
+        let page = self.logs.search(&filter, Cursor::END, 1_000, DEADLINE).unwrap();
+        page.lines.into_iter().map(|line| line.message).collect()
+    }
+
+    async fn wait_for_messages(&self, query: &str, messages: &[&str]) {
+        wait_for(&format!("{query}: {messages:?}"), async || {
+            (self.messages(query) == messages).then_some(())
+        })
+        .await;
+    }
+}
+
+fn entry(second: u32, message: &str) -> String {
+    format!(
+        "{{\"timestamp\":\"2026-12-18T10:00:{second:02}Z\",\"level\":\"INFO\",\"message\":\"{message}\"}}\n"
+    )
+}
+
+async fn bind() -> (TcpListener, String) {
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = listener.local_addr().unwrap();
+    (listener, format!("http://{address}"))
+}
+
+/// Rotates by copy and truncate, as the agent does.
+fn rotate(path: &Path) {
+    fs::copy(path, path.with_extension("log.1")).unwrap();
+    File::options().write(true).open(path).unwrap().set_len(0).unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn tails_across_rotation_and_restart() {
+    let mut node = Node::new("chengdu-1");
+    node.write("agent.log", &entry(1, "one"));
+    node.write("postgres-unit-1.log", "2026-12-18 10:00:00.5 UTC [7] 00000 LOG:  ready\n");
+    node.follow();
+    node.wait_for_messages("", &["one", "ready"]).await;
+    node.wait_for_messages("unit=unit-1", &["ready"]).await;
+    // An incomplete line is not ingested.
+    let full_line = entry(2, "two");
+    node.write("agent.log", &full_line[..20]);
+    node.restart().await;
+    node.write("agent.log", &full_line[20..]);
+    node.write("agent.log", &entry(3, "three"));
+    let path = node.dir.path().join("log/agent.log");
+    rotate(&path);
+    node.write("agent.log", &entry(4, "four"));
+    node.follow();
+    node.wait_for_messages("", &["four", "three", "two", "one", "ready"]).await;
+    rotate(&path);
+    node.write("agent.log", &entry(5, &"5 ".repeat(500)));
+    node.write("agent.log", &entry(6, "six"));
+    node.wait_for_messages("six", &["six"]).await;
+    assert_eq!(node.messages("").len(), 7);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn searches_and_tails_over_http() {
+    let mut node = Node::new("chengdu-1");
+    let (listener, url) = bind().await;
+    node.serve(listener);
+    node.follow();
+    let client = plain_http_client().build().unwrap();
+    let mut tail =
+        client.get(format!("{url}/v1/logs/tail?query=paid&level=info&unit=")).send().await.unwrap();
+    node.write("shop-0.log", &entry(1, "nothing"));
+    node.write("shop-0.log", &entry(2, "paid 转账"));
+    let mut events = String::new();
+    while !events.contains("\n\n") || !events.contains("data: ") {
+        events.push_str(std::str::from_utf8(&tail.chunk().await.unwrap().unwrap()).unwrap());
+    }
+    let (_, event) = events.split_once("data: ").unwrap();
+    let line: Line = serde_json::from_str(event.lines().next().unwrap()).unwrap();
+    assert_eq!((line.message.as_str(), line.process.as_str()), ("paid 转账", "shop"));
+    let get = async |query: &str| {
+        let response = client.get(format!("{url}/v1/logs?{query}")).send().await.unwrap();
+        (response.status(), response.json::<Value>().await.unwrap())
+    };
+    let (status, page) = get("limit=1&dc=chengdu-1&to=2026-12-18T10:00:03Z").await;
+    let page: Page = serde_json::from_value(page).unwrap();
+    assert_eq!((status, &page.lines[..], page.more), (StatusCode::OK, &[line][..], true));
+    let (_, page) = get(&format!("limit=1&before={}", page.next.unwrap())).await;
+    assert_eq!((&page["lines"][0]["message"], &page["more"]), (&"nothing".into(), &false.into()));
+    for invalid in ["limit=0", "level=loud", "from=yesterday", "before=x", "limit=x"] {
+        let (status, problem) = get(invalid).await;
+        assert_eq!(
+            (status, &problem["code"]),
+            (StatusCode::BAD_REQUEST, &"request.invalid".into()),
+            "{invalid}"
+        );
+        assert!(
+            problem["detail"].as_str().unwrap().contains(invalid.split('=').next().unwrap()),
+            "{problem}"
+        );
+    }
+    let document = serde_json::to_value(Logs::openapi()).unwrap();
+    assert!(document["paths"]["/v1/logs/tail"]["get"].is_object());
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn replicates_exactly_once_across_restarts() {
+    let (mut sender_node, mut receiver_node) = (Node::new("chengdu-1"), Node::new("guiyang-1"));
+    let (listener, url) = bind().await;
+    let address: SocketAddr = listener.local_addr().unwrap();
+    let send = |sender_node: &mut Node| {
+        sender_node.follow();
+        let (logs, dc, url) = (sender_node.logs.clone(), sender_node.dc.clone(), url.clone());
+        let client = plain_http_client().build().unwrap();
+        sender_node.spawn(async move { logs.send_to(dc, &url, client).await });
+    };
+    send(&mut sender_node);
+    receiver_node.serve(listener);
+    sender_node.write("agent.log", &entry(1, "one"));
+    receiver_node.wait_for_messages("dc=chengdu-1", &["one"]).await;
+    // Lines written during the receiver's outage are sent later.
+    receiver_node.restart().await;
+    sender_node.write("agent.log", &entry(2, "two"));
+    sender_node.wait_for_messages("two", &["two"]).await;
+    sender_node.restart().await;
+    sender_node.write("agent.log", &entry(3, "three"));
+    send(&mut sender_node);
+    receiver_node.serve(TcpListener::bind(address).await.unwrap());
+    receiver_node.wait_for_messages("", &["three", "two", "one"]).await;
+}
+
+/// Parses a Loki push request strictly: string labels, and string pairs of nanoseconds and line.
+fn parse_push(body: &Value) -> Option<Vec<(u64, String)>> {
+    let mut lines = Vec::new();
+    for stream in body["streams"].as_array()? {
+        let labels = stream["stream"].as_object()?;
+        (!labels.is_empty() && labels.values().all(Value::is_string)).then_some(())?;
+        for value in stream["values"].as_array()? {
+            let [time, line] = &value.as_array()?[..] else { return None };
+            lines.push((time.as_str()?.parse().ok()?, line.as_str()?.to_owned()));
+        }
+    }
+    Some(lines)
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn retries_loki_export() {
+    let mut node = Node::new("chengdu-1");
+    let (listener, url) = bind().await;
+    let received = Arc::new(Mutex::new((0, Vec::new())));
+    let state = Arc::clone(&received);
+    let push = move |Json(body): Json<Value>| async move {
+        let mut received = state.lock().unwrap();
+        received.0 += 1;
+        match parse_push(&body) {
+            None => StatusCode::BAD_REQUEST,
+            Some(_) if received.0 == 1 => StatusCode::SERVICE_UNAVAILABLE,
+            Some(mut lines) => {
+                received.1.append(&mut lines);
+                StatusCode::NO_CONTENT
+            }
+        }
+    };
+    let loki = Router::new().route("/loki/api/v1/push", post(push));
+    node.spawn(async move { axum::serve(listener, loki).await.unwrap() });
+    node.write("agent.log", &entry(1, "one"));
+    node.follow();
+    let (logs, dc) = (node.logs.clone(), node.dc.clone());
+    let client = plain_http_client().build().unwrap();
+    node.spawn(async move { logs.send_to_loki(dc, &url, client).await });
+    let one = (1_797_588_001_000_000_000, "{\"message\":\"one\"}".to_owned());
+    wait_for("the line in Loki", async || (received.lock().unwrap().1 == [one.clone()]).then_some(())).await;
+    assert!(received.lock().unwrap().0 > 1);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn exports_otlp_spans() {
+    let mut node = Node::new("chengdu-1");
+    let (listener, url) = bind().await;
+    let (sender, mut sent) = tokio::sync::mpsc::unbounded_channel();
+    let take = move |Json(request): Json<ExportTraceServiceRequest>| async move {
+        sender.send(request).unwrap();
+        Json(Value::Object(serde_json::Map::new()))
+    };
+    let collector = Router::new().route("/v1/traces", post(take));
+    node.spawn(async move { axum::serve(listener, collector).await.unwrap() });
+    node.write("shop-0.log", &entry(1, "no span"));
+    let span = r#"{"timestamp":"2026-12-18T10:00:02Z","level":"INFO","message":"commit","duration_us":1500,
+        "trace":"4bf92f3577b34da6a3ce929d0e0e4736","span_id":"00f067aa0ba902b7","parent_id":"b7ad6b7169203331"}"#;
+    node.write("shop-0.log", &format!("{}\n", span.replace(['\n', ' '], "")));
+    node.follow();
+    let (logs, dc) = (node.logs.clone(), node.dc.clone());
+    let client = plain_http_client().build().unwrap();
+    node.spawn(async move { logs.send_to_otlp(dc, &url, client).await });
+    let request = tokio::time::timeout(DEADLINE, sent.recv()).await.unwrap().unwrap();
+    let [resource] = &request.resource_spans[..] else { panic!("{request:?}") };
+    let [span] = &resource.scope_spans[0].spans[..] else { panic!("{request:?}") };
+    assert_eq!(span.name, "commit");
+    assert_eq!(span.trace_id, 0x4bf9_2f35_77b3_4da6_a3ce_929d_0e0e_4736_u128.to_be_bytes());
+    assert_eq!(span.parent_span_id, 0xb7ad_6b71_6920_3331_u64.to_be_bytes());
+    assert_eq!(span.end_time_unix_nano - span.start_time_unix_nano, 1_500_000);
+}

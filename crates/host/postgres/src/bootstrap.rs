@@ -1,0 +1,332 @@
+//! Creates a data directory with `initdb`, `pg_basebackup` or `pg_rewind`, archiving diverged WAL first.
+//!
+//! New data is staged and renamed when complete, so a partial directory is never mistaken for a database. A
+//! rewind works in place and marks the data as broken until it completes.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+use std::time::Duration;
+
+use dujiang_api::loss::LossManifest;
+use dujiang_api::{Lsn, Position};
+use dujiang_service::process::Priority;
+use dujiang_service::{files, lock};
+use dujiang_unit::agent::{Data, Process};
+use jiff::Timestamp;
+use tokio::time::{Instant, sleep};
+
+use crate::config::{CLONING, REWINDING, conninfo, slot_name};
+use crate::error::{PostgresError, file_error};
+use crate::installation::{Installation, Invocation as Tool};
+use crate::lifecycle::POLL;
+use crate::losses::UNDECLARED;
+use crate::monitor::Monitor;
+use crate::primary::CHECKPOINT_TIMEOUT;
+use crate::replica::Replica;
+use crate::settings::ROLE_AGENT;
+use crate::standby::wait_for_promotion;
+use crate::state::{State, StateFile, Upstream};
+use crate::{shared_memory, wal};
+
+/// `initdb` takes one or two seconds on a fast disk.
+const INIT_TIMEOUT: Duration = Duration::from_secs(120);
+/// Bounds a stalled base backup without interrupting a large one.
+pub(crate) const CLONE_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+/// A slower rewind is abandoned in favor of a clone.
+const REWIND_TIMEOUT: Duration = Duration::from_secs(3600);
+/// Time for a fast shutdown before the data is replaced.
+const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+/// Time for WAL replay before a rewind, and for reaching consistency after it.
+const REPLAY_TIMEOUT: Duration = Duration::from_secs(300);
+const CATCH_UP_POLL: Duration = Duration::from_millis(100);
+
+impl Replica {
+    /// Creates the database, its roles and the fence; leaves it stopped.
+    pub async fn init(&self) -> Result<(), PostgresError> {
+        if self.data() == Data::Present {
+            return Ok(());
+        }
+        let staging = self.create_staging_dir().await?;
+        self.files.write(&self.settings, &self.state())?;
+        let password = self.files.dir().join("init.password");
+        let secret = self.settings.secret.password(&self.settings.unit, ROLE_AGENT);
+        self.settings.installation.write_private(&password, &format!("{secret}\n"))?;
+        let args = [
+            "--pgdata",
+            &staging.display().to_string(),
+            "--data-checksums",
+            &format!("--wal-segsize={}", wal::SEGMENT_MB),
+            "--username",
+            ROLE_AGENT,
+            "--auth=scram-sha-256",
+            "--pwfile",
+            &password.display().to_string(),
+            "--no-locale",
+            "--encoding=UTF8",
+            "--no-instructions",
+        ];
+        self.run_tool("initdb", &args, String::new(), INIT_TIMEOUT).await?;
+        files::remove_file(&password).map_err(file_error("remove", &password))?;
+        // Single-user mode accepts no connections before the roles exist.
+        self.single_user(&staging, "postgres", self.roles_sql()).await?;
+        self.single_user(&staging, self.settings.application.as_str(), self.schema_sql()).await?;
+        self.install_staging_dir(staging).await
+    }
+
+    async fn single_user(&self, data: &Path, database: &str, sql: String) -> Result<(), PostgresError> {
+        let data = data.display().to_string();
+        let args = ["--single", "-j", "-D", &data, "-c", "exit_on_error=on", database];
+        self.run_tool("postgres", &args, sql, INIT_TIMEOUT).await.map(drop)
+    }
+
+    /// Replaces the data with a base backup of `from`, after archiving any diverged WAL.
+    pub async fn copy_from(&self, from: &Upstream) -> Result<(), PostgresError> {
+        let session = self.connect_upstream(from).await?;
+        // A promotion would abort a running base backup.
+        wait_for_promotion(&session).await?;
+        self.ensure_slot(&session).await?;
+        if self.data() == Data::Present {
+            self.archive_before_clone(from).await?;
+        }
+        let staging = self.create_staging_dir().await?;
+        let slot = slot_name(&self.settings.dc);
+        self.base_backup(from, &staging, &["--slot", &slot], CLONE_TIMEOUT).await?;
+        self.stop_gracefully(STOP_TIMEOUT).await?;
+        self.install_staging_dir(staging).await
+    }
+
+    /// Runs `pg_basebackup` against a primary or a standby.
+    pub(crate) async fn base_backup(
+        &self,
+        from: &Upstream,
+        to: &Path,
+        extra_args: &[&str],
+        limit: Duration,
+    ) -> Result<(), PostgresError> {
+        self.install_certificate()?;
+        self.files.write_tool_password(&self.settings, from)?;
+        let connection = conninfo(&self.files, from, &self.files.tool_password(), CLONING, None);
+        let to = to.display().to_string();
+        let common_args = ["--no-password", "--wal-method=stream", "--checkpoint=fast", "--no-manifest"];
+        let args = [&["--pgdata", &to, "--dbname", &connection], &common_args[..], extra_args].concat();
+        self.run_tool("pg_basebackup", &args, String::new(), limit).await.map(drop)
+    }
+
+    /// Archives diverged WAL and rewinds to the history of `from`. After a failure the data stays marked as
+    /// broken and must be cloned.
+    pub async fn rewind(&self, from: &Upstream) -> Result<(), PostgresError> {
+        self.archive_diverged(from).await?;
+        let source = self.connect_upstream(from).await?;
+        // Until its first checkpoint, a promoted server's control file names the old timeline.
+        source.rows_within(CHECKPOINT_TIMEOUT, "checkpoint the upstream", "CHECKPOINT").await?;
+        self.install_certificate()?;
+        self.files.write_tool_password(&self.settings, from)?;
+        let connection =
+            conninfo(&self.files, from, &self.files.tool_password(), REWINDING, Some("postgres"));
+        let (data, config) = (self.pgdata().display().to_string(), self.files.main().display().to_string());
+        let args = [
+            "--target-pgdata",
+            &data,
+            "--source-server",
+            &connection,
+            "--config-file",
+            &config,
+            "--no-ensure-shutdown",
+        ];
+        lock(&self.monitor).detector.rewind();
+        self.update_state(State::invalidate_data).await?;
+        self.ensure_slot(&source).await?;
+        self.run_tool("pg_rewind", &args, String::new(), REWIND_TIMEOUT).await?;
+        self.catch_up(from).await?;
+        self.update_state(|state| state.broken = false).await
+    }
+
+    /// Streams WAL until the rewound data is consistent, then stops.
+    ///
+    /// Consistency requires the WAL that the source wrote during the rewind. A detached start would wait for
+    /// it forever.
+    async fn catch_up(&self, from: &Upstream) -> Result<(), PostgresError> {
+        let streaming = State {
+            upstream: Some(from.clone()),
+            target_timeline: None,
+            sync_set: None,
+            open: false,
+            ..self.state()
+        };
+        self.files.write_as(&self.settings, &streaming, REWINDING)?;
+        let consistent = match self.start_configured().await {
+            Ok(()) => self.wait_for_consistency(from).await,
+            Err(error) => Err(error),
+        };
+        self.stop_gracefully(STOP_TIMEOUT).await?;
+        consistent
+    }
+
+    async fn wait_for_consistency(&self, from: &Upstream) -> Result<(), PostgresError> {
+        let deadline = Instant::now() + REPLAY_TIMEOUT;
+        while self.session().await.is_err() {
+            if self.is_stopped().await? {
+                return Err(PostgresError::State(
+                    "PostgreSQL stopped before reaching consistency".to_owned(),
+                ));
+            }
+            if Instant::now() >= deadline {
+                return Err(PostgresError::Timeout("become consistent after a rewind"));
+            }
+            // Fails early if the upstream is down or has removed the WAL.
+            if !self.ensure_slot(&self.connect_upstream(from).await?).await? {
+                return Err(PostgresError::State("the upstream has removed the required WAL".to_owned()));
+            }
+            sleep(CATCH_UP_POLL).await;
+        }
+        Ok(())
+    }
+
+    /// Archives the WAL past the fork with a loss manifest, and shuts down cleanly as `pg_rewind` requires. A
+    /// stopped replica is started first, which completes crash recovery.
+    async fn archive_diverged(&self, from: &Upstream) -> Result<(), PostgresError> {
+        self.start().await?;
+        let end = self.local_wal_end().await?;
+        let source = self.connect_upstream(from).await?;
+        let fork = self.fork(&source, end).await?;
+        let losses = match fork {
+            Some(fork) => Some(self.losses(fork, end).await),
+            None => None,
+        };
+        self.stop_gracefully(STOP_TIMEOUT).await?;
+        if !self.control_data().await?.is_clean() {
+            return Err(PostgresError::State("PostgreSQL did not shut down cleanly".to_owned()));
+        }
+        match losses {
+            Some(losses) => self.archive(losses).await,
+            None => Ok(()),
+        }
+    }
+
+    /// Waits until all local WAL is replayed and returns its end.
+    async fn local_wal_end(&self) -> Result<Position, PostgresError> {
+        let deadline = Instant::now() + REPLAY_TIMEOUT;
+        loop {
+            match self.observe().await? {
+                Process::Standby { position: Some(position), receiving: false, .. } => return Ok(position),
+                Process::Standby { receiving: true, .. } => self.detach().await?,
+                Process::Primary { .. } => {
+                    return Err(PostgresError::State("the replica is a primary".to_owned()));
+                }
+                Process::Stopped { .. } => {
+                    return Err(PostgresError::State("PostgreSQL stopped during WAL replay".to_owned()));
+                }
+                _ if Instant::now() >= deadline => {
+                    return Err(PostgresError::Timeout("replay local WAL"));
+                }
+                _ => sleep(POLL).await,
+            }
+        }
+    }
+
+    /// Archives diverged WAL. Data that cannot be started is archived completely, because it may hold the
+    /// only copy of a commit.
+    async fn archive_before_clone(&self, from: &Upstream) -> Result<(), PostgresError> {
+        match self.archive_diverged(from).await {
+            Ok(()) => Ok(()),
+            // The upstream is unreachable, so the caller retries.
+            Err(error) if error.is_transient() && self.connect_upstream(from).await.is_err() => Err(error),
+            Err(error) => {
+                tracing::warn!(unit = %self.settings.unit, error = %error.chain(), "archiving the entire unusable data directory");
+                self.stop_now().await?;
+                let end = Position { timeline: 0, flushed: Lsn(u64::MAX) };
+                let losses =
+                    LossManifest { incomplete: Some(error.chain()), ..self.empty_manifest(Lsn(0), end) };
+                self.archive(losses).await
+            }
+        }
+    }
+
+    /// Archives the diverged WAL and the manifest, plus the data directory if decoding failed.
+    async fn archive(&self, losses: LossManifest) -> Result<(), PostgresError> {
+        let (fork, end) = (losses.fork, losses.end);
+        let metadata =
+            wal::DivergedWal { end, fork, primary_epoch: losses.epoch, archived_at: Timestamp::now() };
+        let (pg_wal, dir) = (self.pg_wal(), self.settings.dir.join("diverged-wal"));
+        let (transactions, incomplete) = (losses.transactions, losses.incomplete.clone());
+        let decoding_failed = incomplete.as_deref().is_some_and(|reason| reason != UNDECLARED);
+        let data = decoding_failed.then(|| self.pgdata());
+        let archive = self
+            .run_blocking(move |_| {
+                wal::archive_diverged(&pg_wal, &metadata, &losses, data.as_deref(), &dir)
+                    .map_err(file_error("archive diverged WAL in", &dir))
+            })
+            .await?;
+        tracing::warn!(
+            unit = %self.settings.unit, dir = %archive.display(), %fork, %end, transactions, incomplete,
+            "archived diverged WAL and its loss manifest"
+        );
+        Ok(())
+    }
+
+    pub(crate) async fn create_staging_dir(&self) -> Result<PathBuf, PostgresError> {
+        let staging = self.settings.dir.join("pgdata.new");
+        let (stale, installation) = (staging.clone(), self.settings.installation.clone());
+        self.run_blocking(move |_| {
+            shared_memory::release(&installation, &stale);
+            files::remove_dir(&stale).map_err(file_error("remove", &stale))
+        })
+        .await?;
+        self.settings.installation.create_dir(&staging)?;
+        Ok(staging)
+    }
+
+    /// Makes the staging directory the data directory.
+    pub(crate) async fn install_staging_dir(&self, staging: PathBuf) -> Result<(), PostgresError> {
+        let (data, monitor, installation) =
+            (self.pgdata(), self.monitor.clone(), self.settings.installation.clone());
+        self.run_blocking(move |durable| install(durable, &monitor, &installation, &staging, &data)).await
+    }
+
+    pub(crate) async fn run_tool(
+        &self,
+        program: &str,
+        args: &[&str],
+        input: String,
+        limit: Duration,
+    ) -> Result<String, PostgresError> {
+        let args = args.iter().map(|&arg| arg.to_owned()).collect();
+        let marker = self.tool_marker();
+        let priority = match program {
+            "pg_basebackup" | "pg_rewind" => Priority::Rebuild,
+            _ => Priority::Serving,
+        };
+        self.settings
+            .installation
+            .run(Tool {
+                program,
+                args,
+                env: BTreeMap::new(),
+                input,
+                timeout: limit,
+                marker: &marker,
+                priority,
+            })
+            .await
+    }
+}
+
+/// Replaces `data` with `staging` and resets the state that described the old data. Blocks on the disk.
+pub(crate) fn install(
+    durable: &StateFile,
+    monitor: &Mutex<Monitor>,
+    installation: &Installation,
+    staging: &Path,
+    data: &Path,
+) -> Result<(), PostgresError> {
+    durable.update(State::invalidate_data)?;
+    *lock(monitor) = Monitor::default();
+    shared_memory::release(installation, data);
+    files::remove_dir(data).map_err(file_error("remove", data))?;
+    fs::rename(staging, data).map_err(file_error("rename to", data))?;
+    let dir = files::parent(data);
+    files::sync_dir(dir).map_err(file_error("sync", dir))?;
+    durable.update(|state| state.broken = false)
+}

@@ -1,0 +1,225 @@
+//! The platform's roles and schema in a unit's database: creation, verification and repair.
+//!
+//! A digest of each definition is stored as the object's comment, so it replicates with the object and any later primary
+//! can verify it. The digest detects changes; it is no defense against a superuser who also rewrites the comment.
+
+use dujiang_api::Epoch;
+use dujiang_api::unit::SyncSet;
+use jiff::Timestamp;
+
+use crate::config::{CLIENTS_MAX, sync_names};
+use crate::drift::{FENCE, protected};
+use crate::error::PostgresError;
+use crate::replica::Replica;
+use crate::settings::{ROLE_AGENT, ROLE_REPLICATION};
+use crate::sql::{Session, field, flag, identifier, literal};
+
+/// The function behind [`Session::application_rows`]. Its owner cannot log in and has the application's privileges.
+const READ_UNPRIVILEGED: &str = "
+    CREATE FUNCTION dujiang.read_unprivileged(statement text) RETURNS SETOF record LANGUAGE plpgsql
+        SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$ BEGIN RETURN QUERY EXECUTE statement; END $$;
+    REVOKE ALL ON FUNCTION dujiang.read_unprivileged FROM PUBLIC;
+    ALTER FUNCTION dujiang.read_unprivileged OWNER TO dujiang_reader;";
+
+/// SQL expression: digest of the definitions, owners and privileges of the fence's objects.
+const SCHEMA_DIGEST: &str = "(SELECT encode(sha256(textsend(concat(nspowner, nspacl,
+    ARRAY(SELECT (proname, proargtypes, prosrc, provolatile, prosecdef, proconfig, proowner, proacl)::text
+        FROM pg_proc WHERE pronamespace = n.oid
+        AND proname IN ('enter', 'before_commit', 'after_commit', 'read_unprivileged') ORDER BY oid),
+    ARRAY(SELECT (relname, relkind, relpersistence, relowner, relacl, relhasrules, relhastriggers, relrowsecurity,
+            relchecks, attname, atttypid, attacl)::text
+        FROM pg_class AS c JOIN pg_attribute ON attrelid = c.oid AND attnum > 0 WHERE relnamespace = n.oid
+        AND relname IN ('fence', 'probe', 'sync_sets') ORDER BY relname, attnum)
+    ))), 'hex') FROM pg_namespace AS n WHERE nspname = 'dujiang')";
+
+/// Each default set by `ALTER ROLE` or `ALTER DATABASE`: `name=value`, and the command prefix that addresses it.
+const DEFAULTS: &str = "SELECT unnest(setconfig), CASE WHEN setrole = 0 AND setdatabase <> 0
+        THEN 'ALTER DATABASE ' || quote_ident(datname)
+        ELSE concat('ALTER ROLE ', coalesce(nullif(setrole, 0)::regrole::text, 'ALL'), ' IN DATABASE ' || quote_ident(datname))
+    END FROM pg_db_role_setting LEFT JOIN pg_database ON pg_database.oid = setdatabase";
+
+impl Replica {
+    /// SQL that creates the roles and the database of a new unit, to be run in database `postgres`.
+    ///
+    /// The application does not own the database: an owner can set defaults for the agent's sessions and lock the fence
+    /// and the system catalogs with `VACUUM FULL` or `REINDEX`.
+    pub(crate) fn roles_sql(&self) -> String {
+        let name = self.settings.application.as_str();
+        let app = identifier(name);
+        format!(
+            "CREATE ROLE {ROLE_REPLICATION}; CREATE ROLE {app}; {} {} {}
+             CREATE ROLE dujiang_reader BYPASSRLS IN ROLE {app};
+             GRANT pg_monitor, pg_checkpoint TO {ROLE_REPLICATION};
+             GRANT EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean),
+             pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean) TO {ROLE_REPLICATION};\n\n\
+             CREATE DATABASE {app};\n\n\
+             REVOKE ALL ON DATABASE {app} FROM PUBLIC; GRANT ALL ON DATABASE {app} TO {app};\n\n",
+self.role_sql(ROLE_AGENT),
+            self.role_sql(ROLE_REPLICATION),
+            self.role_sql(name),
+        )
+    }
+
+    /// SQL that sets a role's attributes and password.
+    fn role_sql(&self, role: &str) -> String {
+        let password = literal(&self.settings.secret.password(&self.settings.unit, role));
+        let specific = match role {
+            ROLE_AGENT => "SUPERUSER CONNECTION LIMIT -1".to_owned(),
+            ROLE_REPLICATION => "NOSUPERUSER REPLICATION CONNECTION LIMIT -1".to_owned(),
+            _ => format!("NOSUPERUSER NOREPLICATION CONNECTION LIMIT {CLIENTS_MAX}"),
+        };
+        let object = format!("ROLE {}", identifier(role));
+        format!(
+            "ALTER {object} LOGIN NOCREATEDB NOCREATEROLE NOBYPASSRLS INHERIT {specific} \
+             PASSWORD {password} VALID UNTIL 'infinity'; {}",
+            store_digest_sql(&object, &role_digest(role))
+        )
+    }
+
+    /// SQL that creates the platform's schema, to be run in the application's database.
+    pub(crate) fn schema_sql(&self) -> String {
+        let app = identifier(self.settings.application.as_str());
+        let fence = self.fence_sql(Epoch(0), &SyncSet { members: [].into(), required_acks: 1 });
+        format!("ALTER SCHEMA public OWNER TO {app};\n{}\n{fence}\n\n", objects_sql())
+    }
+
+    /// SQL that replaces the content of the fence's tables.
+    pub(crate) fn fence_sql(&self, epoch: Epoch, set: &SyncSet) -> String {
+        format!(
+            "DELETE FROM dujiang.fence; INSERT INTO dujiang.fence (unit, epoch) VALUES ({}, {epoch});
+             INSERT INTO dujiang.probe DEFAULT VALUES ON CONFLICT DO NOTHING; DELETE FROM dujiang.sync_sets; {};",
+            literal(self.settings.unit.as_str()),
+            allow_set_sql(set)
+        )
+    }
+
+    /// Recreates schema `dujiang` in one transaction if its objects were altered or dropped. The altered schema is
+    /// renamed, which preserves it for inspection and does not wait for transactions that use it.
+    pub(crate) async fn repair_schema(
+        &self,
+        session: &Session,
+        epoch: Epoch,
+        set: &SyncSet,
+    ) -> Result<(), PostgresError> {
+        let intact =
+            format!("SELECT {SCHEMA_DIGEST} = obj_description(to_regnamespace('dujiang'), 'pg_namespace')");
+        if flag(&session.row("verify the fence's objects", &intact).await?, 0) {
+            return Ok(());
+        }
+        self.files.drift().record(FENCE, "altered object");
+        let repair = format!(
+            "DROP EXTENSION IF EXISTS pg_stat_statements CASCADE; CREATE SCHEMA IF NOT EXISTS dujiang;
+             ALTER SCHEMA dujiang RENAME TO dujiang_altered_{}; {} {}",
+            Timestamp::now().as_millisecond(),
+            objects_sql(),
+            self.fence_sql(epoch, set)
+        );
+        session.rows("recreate the fence", &repair).await.map(drop)
+    }
+
+    /// Verifies and repairs the fence of a primary, unless the agent is changing it at this moment.
+    pub(crate) async fn repair_fence(&self, session: &Session) -> Result<(), PostgresError> {
+        let Ok(fenced_set) = self.fenced_set.try_lock() else { return Ok(()) };
+        let state = self.state();
+        let (Some(epoch), Some(set)) = (state.primary_epoch, &state.sync_set) else { return Ok(()) };
+        self.repair_schema(session, epoch, set).await?;
+        if fenced_set.as_ref() != Some(set) {
+            return Ok(());
+        }
+        let intact = format!(
+            "SELECT bool_and((names, members, required_acks) = ({})) AND EXISTS (SELECT FROM dujiang.probe)
+             FROM dujiang.sync_sets WHERE valid_until = 'infinity'",
+            set_values(set)
+        );
+        if !flag(&session.row("verify the fence's rows", &intact).await?, 0) {
+            self.files.drift().record(FENCE, "changed row");
+            session.rows("rewrite the fence", &self.fence_sql(epoch, set)).await?;
+        }
+        Ok(())
+    }
+
+    /// Resets role and database defaults of protected parameters, and restores role attributes and passwords.
+    pub(crate) async fn repair_roles(&self, session: &Session) -> Result<(), PostgresError> {
+        for row in session.rows("list role and database defaults", DEFAULTS).await? {
+            let name = field::<String>(&row, 0).and_then(|pair| protected(&pair));
+            if let (Some(name), Some(alter)) = (name, field::<String>(&row, 1)) {
+                self.files.drift().record(name, &alter);
+                session.rows("reset a role or database default", &format!("{alter} RESET {name}")).await?;
+            }
+        }
+        for role in [self.settings.application.as_str(), ROLE_REPLICATION, ROLE_AGENT] {
+            let (digest, name) = (role_digest(role), literal(&identifier(role)));
+            let intact = format!("SELECT {digest} = shobj_description(to_regrole({name}), 'pg_authid')");
+            if !flag(&session.row("verify a role", &intact).await?, 0) {
+                self.files.drift().record(&format!("role {role}"), "ALTER ROLE");
+                session.rows("restore a role", &self.role_sql(role)).await?;
+            }
+        }
+        self.repair_database(session).await
+    }
+
+    /// Restores the database's owner and the application's access to it.
+    async fn repair_database(&self, session: &Session) -> Result<(), PostgresError> {
+        let name = self.settings.application.as_str();
+        let intact = format!(
+            "SELECT datallowconn AND datconnlimit = -1 AND datdba = '{ROLE_AGENT}'::regrole
+                AND has_database_privilege(datname, oid, 'CONNECT') FROM pg_database WHERE datname = {}",
+            literal(name)
+        );
+        if flag(&session.row("verify the database's attributes", &intact).await?, 0) {
+            return Ok(());
+        }
+        self.files.drift().record(&format!("database {name}"), "ALTER DATABASE or REVOKE");
+        let app = identifier(name);
+        let repair = format!(
+            "ALTER DATABASE {app} ALLOW_CONNECTIONS true CONNECTION LIMIT -1;
+             ALTER DATABASE {app} OWNER TO {ROLE_AGENT}; GRANT ALL ON DATABASE {app} TO {app}"
+        );
+        session.rows("restore the database's attributes", &repair).await.map(drop)
+    }
+}
+
+fn objects_sql() -> String {
+    [include_str!("fence.sql"), READ_UNPRIVILEGED, &store_digest_sql("SCHEMA dujiang", SCHEMA_DIGEST)]
+        .concat()
+}
+
+/// SQL expression: digest of a role's attributes and password verifier.
+fn role_digest(role: &str) -> String {
+    format!(
+        "(SELECT encode(sha256(textsend(a::text)), 'hex') FROM pg_authid AS a WHERE rolname = {})",
+        literal(role)
+    )
+}
+
+fn store_digest_sql(object: &str, digest: &str) -> String {
+    format!("DO $$ BEGIN EXECUTE format('COMMENT ON {object} IS %L', {digest}); END $$;")
+}
+
+/// A sync set as the columns `names, members, required_acks`.
+fn set_values(set: &SyncSet) -> String {
+    let members: Vec<String> = set.members.iter().map(|dc| literal(dc.as_str())).collect();
+    format!(
+        "{}, ARRAY[{}]::text[], {}",
+        literal(&sync_names(Some(set))),
+        members.join(", "),
+        set.required_acks
+    )
+}
+
+/// SQL that lets commits wait for `set`, in addition to the sets that are already allowed.
+pub(crate) fn allow_set_sql(set: &SyncSet) -> String {
+    format!(
+        "INSERT INTO dujiang.sync_sets VALUES ({}) ON CONFLICT (names)
+         DO UPDATE SET members = excluded.members, required_acks = excluded.required_acks, valid_until = 'infinity'",
+        set_values(set)
+    )
+}
+
+/// SQL that ends the validity of every set except `set`.
+pub(crate) fn retire_other_sets_sql(set: &SyncSet) -> String {
+    let names = literal(&sync_names(Some(set)));
+    format!(
+        "UPDATE dujiang.sync_sets SET valid_until = now() WHERE valid_until = 'infinity' AND names <> {names}"
+    )
+}

@@ -1,0 +1,76 @@
+//! Installs and reloads PostgreSQL's TLS certificate.
+
+use std::path::PathBuf;
+use std::{fs, io};
+
+use dujiang_pki::Bundle;
+use dujiang_service::files::FileVersion;
+use dujiang_service::{lock, proc};
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::config::ConfigFiles;
+use crate::error::{PostgresError, file_error};
+use crate::replica::Replica;
+
+impl ConfigFiles {
+    /// Certificate and key in one file, so that renewal replaces both atomically.
+    pub(crate) fn identity(&self) -> PathBuf {
+        self.dir().join("identity.pem")
+    }
+
+    /// The platform's CA certificate.
+    pub(crate) fn ca_certificate(&self) -> PathBuf {
+        self.dir().join("ca.pem")
+    }
+}
+
+impl Replica {
+    /// Loads a renewed certificate for new connections. Existing connections are unaffected.
+    pub async fn reload_certificate(&self) -> Result<(), PostgresError> {
+        let renewed = FileVersion::of(&self.settings.database_identity);
+        if renewed == *lock(&self.loaded_certificate) || self.is_stopped().await? {
+            return Ok(());
+        }
+        self.install()?;
+        self.signal_reload()?;
+        *lock(&self.loaded_certificate) = renewed;
+        tracing::info!(unit = %self.settings.unit, "database certificate reloaded");
+        Ok(())
+    }
+
+    /// Copies the current certificate for PostgreSQL and its tools. A running server also needs a reload.
+    pub(crate) fn install_certificate(&self) -> Result<(), PostgresError> {
+        // Reading the version first ensures that a concurrent replacement is noticed.
+        let version = FileVersion::of(&self.settings.database_identity);
+        self.install()?;
+        if self.current_run().is_none() {
+            *lock(&self.loaded_certificate) = version;
+        }
+        Ok(())
+    }
+
+    /// Sends `SIGHUP` to the postmaster. Unlike `pg_reload_conf()`, this works when the certificate has
+    /// expired.
+    pub(crate) fn signal_reload(&self) -> Result<(), PostgresError> {
+        let path = self.pgdata().join("postmaster.pid");
+        let text = fs::read_to_string(&path).map_err(file_error("read", &path))?;
+        let pid = text.lines().next().and_then(|line| line.parse().ok());
+        // The PID may have been reused.
+        let processes = proc::processes_in(&self.pgdata())
+            .map_err(file_error("list the processes in", &self.pgdata()))?;
+        let postmaster = pid.filter(|pid| processes.contains(pid));
+        let postmaster =
+            postmaster.ok_or_else(|| PostgresError::State("the postmaster is not running".to_owned()))?;
+        kill(Pid::from_raw(postmaster), Signal::SIGHUP)
+            .map_err(|errno| file_error("signal the process of", &path)(io::Error::from(errno)))
+    }
+
+    fn install(&self) -> Result<(), PostgresError> {
+        let bundle = Bundle::read(&self.settings.database_identity).map_err(PostgresError::Identity)?;
+        self.settings.installation.create_dir(self.files.dir())?;
+        let installation = &self.settings.installation;
+        installation.write_private(&self.files.ca_certificate(), bundle.ca_certificate())?;
+        installation.write_private(&self.files.identity(), &bundle.certificate_and_key())
+    }
+}

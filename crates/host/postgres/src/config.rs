@@ -1,0 +1,411 @@
+//! Generates PostgreSQL's configuration from the replica's state. The files are outside the data directory,
+//! so base backups and rewinds do not copy another replica's.
+
+use std::collections::BTreeSet;
+use std::fmt::Write;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, MutexGuard};
+
+use dujiang_api::DcId;
+use dujiang_api::unit::SyncSet;
+use dujiang_service::{files, lock};
+
+use crate::drift::{self, DriftLog, PINNED};
+use crate::error::{PostgresError, file_error};
+use crate::installation::Installation;
+use crate::settings::{ListenMode, ROLE_AGENT, ROLE_REPLICATION, Settings};
+use crate::state::{State, Upstream};
+
+/// A standby name that blocks all commits, because no data center can have it.
+const NO_STANDBY: &str = "-none-";
+/// Connection limit of the application's role.
+pub(crate) const CLIENTS_MAX: u32 = 92;
+/// Additional connections reserved for the agent.
+const RESERVED: u32 = 8;
+/// Connections that the application's limit leaves for the replication role, which is not a superuser.
+const REPLICATION_CONNECTIONS: u32 = 8;
+/// `application_name` of a base backup. It is not a valid data center name, so it never counts for the sync
+/// set.
+pub(crate) const CLONING: &str = "-clone-";
+/// `application_name` of a rewound replica that is not yet consistent.
+pub(crate) const REWINDING: &str = "-rewind-";
+
+/// A replica's configuration files.
+#[derive(Debug, Clone)]
+pub(crate) struct ConfigFiles {
+    dir: PathBuf,
+    /// `postgresql.auto.conf`, which `ALTER SYSTEM` writes.
+    auto: PathBuf,
+    written: Arc<Mutex<WrittenConfig>>,
+    drift: Arc<Mutex<DriftLog>>,
+}
+
+/// The configuration that this agent process has written.
+#[derive(Debug, Default)]
+struct WrittenConfig {
+    main: Option<String>,
+    hba: Option<String>,
+    /// Every value of every parameter so far.
+    values: BTreeSet<(&'static str, String)>,
+}
+
+impl ConfigFiles {
+    /// The files in the replica's `conf` directory.
+    pub(crate) fn new(settings: &Settings, state: &State) -> Self {
+        let serving = state.primary_epoch.filter(|_| state.open);
+        Self {
+            dir: settings.dir.join("conf"),
+            auto: settings.dir.join("pgdata/postgresql.auto.conf"),
+            written: Arc::default(),
+            drift: Arc::new(Mutex::new(DriftLog::new(settings.unit.clone(), settings.dc.clone(), serving))),
+        }
+    }
+
+    /// The `conf` directory.
+    pub(crate) fn dir(&self) -> &Path {
+        &self.dir
+    }
+
+    /// `postgresql.conf`.
+    pub(crate) fn main(&self) -> PathBuf {
+        self.dir.join("postgresql.conf")
+    }
+
+    /// `pg_hba.conf`.
+    pub(crate) fn hba(&self) -> PathBuf {
+        self.dir.join("pg_hba.conf")
+    }
+
+    /// The WAL receiver's password file. Empty when detached, so that a late-starting receiver cannot
+    /// connect.
+    pub(crate) fn upstream_password(&self) -> PathBuf {
+        self.dir.join("upstream.pgpass")
+    }
+
+    /// The password file of `pg_basebackup` and `pg_rewind`.
+    pub(crate) fn tool_password(&self) -> PathBuf {
+        self.dir.join("tool.pgpass")
+    }
+
+    /// Writes all files. They take effect at the next start or reload.
+    pub(crate) fn write(&self, settings: &Settings, state: &State) -> Result<(), PostgresError> {
+        self.write_as(settings, state, settings.dc.as_str())
+    }
+
+    /// Like [`Self::write`], with a custom `application_name`.
+    pub(crate) fn write_as(
+        &self,
+        settings: &Settings,
+        state: &State,
+        name: &str,
+    ) -> Result<(), PostgresError> {
+        let installation = &settings.installation;
+        installation.create_dir(&self.dir)?;
+        let upstream = state.upstream.as_ref();
+        let mut written = lock(&self.written);
+        // The password file comes first, so that a receiver with an outdated address can no longer connect.
+        installation.write_private(
+            &self.upstream_password(),
+            &upstream.map(|u| password_line(settings, u)).unwrap_or_default(),
+        )?;
+        // An override is recorded before the new content erases it.
+        self.revert(&written, installation)?;
+        let values = parameters(settings, state, self, name);
+        let (main, hba) = (main_text(&values), hba_text(settings, state));
+        written.values.extend(values);
+        installation.write_private(&self.main(), &main)?;
+        written.main = Some(main);
+        installation.write_private(&self.hba(), &hba)?;
+        written.hba = Some(hba);
+        self.drift().serving = state.primary_epoch.filter(|_| state.open);
+        Ok(())
+    }
+
+    /// The log of detected overrides.
+    pub(crate) fn drift(&self) -> MutexGuard<'_, DriftLog> {
+        lock(&self.drift)
+    }
+
+    /// Restores edited files and removes protected parameters from `postgresql.auto.conf`. Blocks on the disk.
+    pub(crate) fn revert_overrides(&self, installation: &Installation) -> Result<(), PostgresError> {
+        self.revert(&lock(&self.written), installation)
+    }
+
+    fn revert(&self, written: &WrittenConfig, installation: &Installation) -> Result<(), PostgresError> {
+        let restore = |path: &Path, name: &str, source: &str, expected: &str, actual: &str| {
+            let mut settings: BTreeSet<&str> = drift::changed(expected, actual);
+            if settings.is_empty() {
+                settings.insert(name);
+            }
+            for setting in settings {
+                self.drift().record(setting, source);
+            }
+            installation.write_private(path, expected).map(|()| self.drift().needs_reload = true)
+        };
+        for (name, expected) in [("postgresql.conf", &written.main), ("pg_hba.conf", &written.hba)] {
+            let Some(expected) = expected else { continue };
+            let path = self.dir.join(name);
+            let actual = read(&path)?;
+            if actual != *expected {
+                restore(&path, name, "edited file", expected, &actual)?;
+            }
+        }
+        let actual = read(&self.auto)?;
+        let allowed: String =
+            actual.split_inclusive('\n').filter(|line| drift::protected(line).is_none()).collect();
+        if allowed != actual {
+            restore(&self.auto, "postgresql.auto.conf", "ALTER SYSTEM", &allowed, &actual)?;
+        }
+        Ok(())
+    }
+
+    /// Records drift if the running server uses a value that the agent never wrote. This finds an override that was
+    /// loaded and then removed from its file. Earlier values are accepted because a reload is asynchronous.
+    pub(crate) fn check_effective(&self, name: &'static str, value: String) {
+        // An observation must not wait for a writer that is blocked on I/O.
+        let Ok(written) = self.written.try_lock() else { return };
+        let mut log = self.drift();
+        if written.main.is_some() && !log.needs_reload && !written.values.contains(&(name, value)) {
+            log.record(name, "running server");
+            log.needs_reload = true;
+        }
+    }
+
+    /// The postmaster's options: the configuration file and the pinned parameters.
+    pub(crate) fn options(&self, settings: &Settings) -> Vec<String> {
+        let mut values = parameters(settings, &State::default(), self, "");
+        values.retain(|(name, _)| PINNED.contains(name));
+        values.insert(0, ("config_file", self.main().display().to_string()));
+        values.into_iter().flat_map(|(name, value)| ["-c".to_owned(), format!("{name}={value}")]).collect()
+    }
+
+    /// Writes the password file of the tools, for one source.
+    pub(crate) fn write_tool_password(
+        &self,
+        settings: &Settings,
+        from: &Upstream,
+    ) -> Result<(), PostgresError> {
+        settings.installation.create_dir(&self.dir)?;
+        settings.installation.write_private(&self.tool_password(), &password_line(settings, from))
+    }
+}
+
+/// Reads a configuration file; a missing file is empty.
+fn read(path: &Path) -> Result<String, PostgresError> {
+    let bytes = files::if_exists(std::fs::read(path)).map_err(file_error("read", path))?;
+    Ok(String::from_utf8_lossy(&bytes.unwrap_or_default()).into_owned())
+}
+
+fn password_line(settings: &Settings, upstream: &Upstream) -> String {
+    let password = settings.secret.password(&settings.unit, ROLE_REPLICATION);
+    format!("{}:{}:*:{ROLE_REPLICATION}:{password}\n", upstream.address.ip(), upstream.address.port())
+}
+
+/// Connection string for the replication role. Credentials come from files that libpq rereads for each
+/// connection.
+///
+/// libpq verifies only the certificate's address, which the gateway and the agent share. SCRAM channel
+/// binding proves that the server is a database.
+pub(crate) fn conninfo(
+    files: &ConfigFiles,
+    upstream: &Upstream,
+    passfile: &Path,
+    application: &str,
+    database: Option<&str>,
+) -> String {
+    let quoted = |path: &Path| quote_conninfo(&path.display().to_string());
+    let mut text = format!(
+        "host={} port={} user={ROLE_REPLICATION} passfile={} application_name={application} connect_timeout=3 \
+         keepalives_idle=2 keepalives_interval=1 keepalives_count=3 tcp_user_timeout=3000 sslmode=verify-full \
+         sslcert={identity} sslkey={identity} sslrootcert={} ssl_min_protocol_version=TLSv1.3 \
+         channel_binding=require",
+        upstream.address.ip(),
+        upstream.address.port(),
+        quoted(passfile),
+        quoted(&files.ca_certificate()),
+        identity = quoted(&files.identity()),
+    );
+    if let Some(database) = database {
+        let _ = write!(text, " dbname={database}");
+    }
+    text
+}
+
+/// `synchronous_standby_names` for a sync set. A set with too few members blocks all commits.
+pub(crate) fn sync_names(set: Option<&SyncSet>) -> String {
+    match set {
+        Some(set) if set.required_acks == 0 => String::new(),
+        Some(set) if set.members.len() >= usize::from(set.required_acks) => {
+            let names: Vec<String> = set.members.iter().map(|dc| format!("\"{dc}\"")).collect();
+            format!("ANY {} ({})", set.required_acks, names.join(", "))
+        }
+        _ => format!("ANY 1 (\"{NO_STANDBY}\")"),
+    }
+}
+
+/// Name of the replication slot of a data center's replica.
+pub(crate) fn slot_name(dc: &DcId) -> String {
+    dc.as_str().replace('-', "_")
+}
+
+fn parameters(
+    settings: &Settings,
+    state: &State,
+    files: &ConfigFiles,
+    name: &str,
+) -> Vec<(&'static str, String)> {
+    let tuning = &settings.tuning;
+    let upstream = state.upstream.as_ref();
+    let conninfo =
+        upstream.map(|u| conninfo(files, u, &files.upstream_password(), name, None)).unwrap_or_default();
+    let slot = upstream.map(|_| slot_name(&settings.dc)).unwrap_or_default();
+    // "." is the data directory.
+    let (listen, sockets, suffix) = match settings.listen {
+        ListenMode::Network => (settings.address.ip().to_string(), "", ""),
+        ListenMode::Socket => (String::new(), ".", " test-promotion"),
+    };
+    vec![
+        ("listen_addresses", listen),
+        ("port", settings.address.port().to_string()),
+        ("unix_socket_directories", sockets.to_owned()),
+        ("unix_socket_permissions", "0700".to_owned()),
+        ("hba_file", files.hba().display().to_string()),
+        ("cluster_name", format!("{} {}{suffix}", settings.unit, settings.dc)),
+        ("max_connections", (CLIENTS_MAX + REPLICATION_CONNECTIONS + RESERVED).to_string()),
+        ("superuser_reserved_connections", RESERVED.to_string()),
+        // Twice the default, because the agent enforces the nominal size of the lock table (`enforce.rs`).
+        ("max_locks_per_transaction", "128".to_owned()),
+        // A connection that is being authenticated when admission closes must not linger.
+        ("authentication_timeout", "5s".to_owned()),
+        ("password_encryption", "scram-sha-256".to_owned()),
+        ("ssl", "on".to_owned()),
+        ("ssl_min_protocol_version", "TLSv1.3".to_owned()),
+        ("ssl_cert_file", files.identity().display().to_string()),
+        ("ssl_key_file", files.identity().display().to_string()),
+        ("ssl_ca_file", files.ca_certificate().display().to_string()),
+        ("tcp_keepalives_idle", "5".to_owned()),
+        ("tcp_keepalives_interval", "1".to_owned()),
+        ("tcp_keepalives_count", "3".to_owned()),
+        ("tcp_user_timeout", "5s".to_owned()),
+        // A client that dies inside a transaction must not hold its locks.
+        ("idle_in_transaction_session_timeout", "10s".to_owned()),
+        ("shared_buffers", format!("{}MB", tuning.shared_buffers_mb)),
+        ("fsync", "on".to_owned()),
+        ("full_page_writes", "on".to_owned()),
+        ("wal_sync_method", "fdatasync".to_owned()),
+        ("data_sync_retry", "off".to_owned()),
+        ("ignore_checksum_failure", "off".to_owned()),
+        ("zero_damaged_pages", "off".to_owned()),
+        ("default_transaction_read_only", "off".to_owned()),
+        ("session_replication_role", "origin".to_owned()),
+        ("restore_command", String::new()),
+        ("wal_level", "replica".to_owned()),
+        ("synchronous_commit", "on".to_owned()),
+        ("synchronous_standby_names", sync_names(state.sync_set.as_ref())),
+        ("max_wal_size", format!("{}MB", tuning.max_wal_mb())),
+        ("wal_buffers", format!("{}MB", tuning.wal_buffers_mb())),
+        ("checkpoint_timeout", "2min".to_owned()),
+        ("checkpoint_completion_target", "0.9".to_owned()),
+        // Compressing full-page images reduces WAL volume by about a third.
+        ("wal_compression", "lz4".to_owned()),
+        // Incremental writeback avoids bursts of kernel flushes that stall commits.
+        ("backend_flush_after", "512kB".to_owned()),
+        // A long query must not take several CPUs from transactional traffic.
+        ("max_parallel_workers_per_gather", "0".to_owned()),
+        ("max_wal_senders", "10".to_owned()),
+        ("max_replication_slots", "10".to_owned()),
+        ("wal_keep_size", format!("{}MB", tuning.wal_keep_mb)),
+        // An absent standby must not fill the primary's disk; it is cloned again instead.
+        ("max_slot_wal_keep_size", format!("{}MB", tuning.slot_keep_mb)),
+        ("wal_sender_timeout", "3s".to_owned()),
+        ("wal_receiver_timeout", "3s".to_owned()),
+        ("wal_receiver_status_interval", "1s".to_owned()),
+        ("wal_retrieve_retry_interval", "100ms".to_owned()),
+        ("hot_standby", "on".to_owned()),
+        (
+            "recovery_target_timeline",
+            state.target_timeline.map_or("latest".to_owned(), |timeline| timeline.to_string()),
+        ),
+        ("primary_conninfo", conninfo),
+        ("primary_slot_name", slot),
+        // A crash ends the epoch and must lead to an election.
+        ("restart_after_crash", "off".to_owned()),
+        // Loaded only if installed: a missing library prevents startup.
+        (
+            "shared_preload_libraries",
+            settings
+                .installation
+                .stat_statements_library()
+                .map(|path| path.display().to_string())
+                .unwrap_or_default(),
+        ),
+        ("logging_collector", "off".to_owned()),
+        ("log_destination", "stderr".to_owned()),
+        // The format that `dujiang-logs` parses.
+        ("log_line_prefix", "%m [%p] %e %q%a %u@%d ".to_owned()),
+        // Slow statements are logged without parameters, which contain customer data.
+        ("log_min_duration_statement", "1s".to_owned()),
+        ("log_parameter_max_length", "0".to_owned()),
+        ("log_timezone", "UTC".to_owned()),
+        ("timezone", "UTC".to_owned()),
+        ("lc_messages", "C".to_owned()),
+    ]
+}
+
+fn main_text(values: &[(&str, String)]) -> String {
+    let mut text = "# Written by the agent; changes are overwritten.\n".to_owned();
+    for (name, value) in values {
+        let _ = writeln!(text, "{name} = '{}'", value.replace('\'', "''"));
+    }
+    text
+}
+
+fn hba_text(settings: &Settings, state: &State) -> String {
+    // Requires both a password and a platform certificate whose common name is the role.
+    const AUTH: &str = "scram-sha-256 clientcert=verify-full";
+    const HEADING: &str = "# Written by the agent; changes are overwritten.\n";
+    if settings.listen == ListenMode::Socket {
+        return format!("{HEADING}local all {ROLE_AGENT} scram-sha-256\n");
+    }
+    let app = &settings.application;
+    let mut text = format!(
+        "{HEADING}hostssl all {ROLE_AGENT} samehost {AUTH}\n\
+         hostssl postgres {ROLE_REPLICATION} all {AUTH}\n\
+         hostssl replication {ROLE_REPLICATION} all {AUTH}\n"
+    );
+    if state.open {
+        let _ = writeln!(text, "hostssl \"{app}\" \"{app}\" all {AUTH}");
+    }
+    text
+}
+
+fn quote_conninfo(value: &str) -> String {
+    format!("'{}'", value.replace('\\', "\\\\").replace('\'', "\\'"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn set(need: u8, members: &[&str]) -> SyncSet {
+        let members: BTreeSet<DcId> = members.iter().map(|dc| DcId::new(*dc).unwrap()).collect();
+        SyncSet { members, required_acks: need }
+    }
+
+    #[test]
+    fn undersized_sync_set_blocks_commits() {
+        assert_eq!(sync_names(Some(&set(1, &["a-1", "b"]))), "ANY 1 (\"a-1\", \"b\")");
+        assert_eq!(sync_names(Some(&set(1, &[]))), "ANY 1 (\"-none-\")");
+        assert_eq!(sync_names(Some(&set(2, &["a"]))), "ANY 1 (\"-none-\")");
+        assert_eq!(sync_names(None), "ANY 1 (\"-none-\")");
+        assert_eq!(sync_names(Some(&set(0, &["a"]))), "");
+        for name in [NO_STANDBY, CLONING, REWINDING] {
+            assert!(DcId::new(name).is_err());
+        }
+    }
+
+    #[test]
+    fn escapes_conninfo_values() {
+        assert_eq!(quote_conninfo(r"/a 'b\c"), r"'/a \'b\\c'");
+    }
+}

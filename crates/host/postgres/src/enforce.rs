@@ -1,0 +1,98 @@
+//! The periodic configuration check. It repairs and reports; the checks in `fence.sql` are what stops acknowledgements.
+
+use dujiang_api::report::Drift;
+use dujiang_api::unit::UnverifiedInterval;
+use jiff::Timestamp;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::error::PostgresError;
+use crate::replica::Replica;
+use crate::sql::{Session, field, flag, identifier, literal};
+
+/// Repairs must not queue behind locks, and one of them contains a password that must reach neither logs nor metrics.
+const SESSION_SETTINGS: &str = "SET lock_timeout = '200ms'; SET log_statement = none; \
+    SET log_min_error_statement = panic; SET log_min_duration_statement = -1; SET pg_stat_statements.track = none";
+
+/// Sessions whose locks would stop the agent. The query reads no table, so it needs no lock itself.
+///
+/// Some commands queue for an exclusive lock before PostgreSQL checks privileges, which blocks every later reader of the
+/// fence or of a system catalog (OID below 16384). And when the shared lock table is full, no transaction can write: once
+/// its nominal size is exceeded, the sessions with more than their share are selected.
+const BLOCKERS: &str = "SELECT pid FROM (
+        SELECT pid, count(*) AS held, sum(count(*)) OVER () AS total, bool_or(locktype = 'relation'
+            AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')
+            AND (relation < 16384 OR relation IN
+                (to_regclass('dujiang.fence'), to_regclass('dujiang.probe'), to_regclass('dujiang.sync_sets')))) AS blocks
+        FROM pg_lock_status() WHERE NOT fastpath GROUP BY pid
+    ) AS locks JOIN pg_stat_get_activity(NULL) USING (pid), CAST(current_setting('max_locks_per_transaction') AS int) AS share
+    WHERE (blocks OR held > share AND total > share * current_setting('max_connections')::int)";
+
+impl Replica {
+    /// Detects, records and reverts overrides in the configuration files and, on a primary, in the catalogs.
+    ///
+    /// Fails if a check or a repair cannot be completed. Files are repaired even if PostgreSQL rejects connections.
+    pub async fn enforce_configuration(&self) -> Result<(), PostgresError> {
+        let started = Timestamp::now();
+        let (files, installation) = (self.files.clone(), self.settings.installation.clone());
+        self.run_blocking(move |_| files.revert_overrides(&installation)).await?;
+        let needs_reload = std::mem::take(&mut self.files.drift().needs_reload);
+        if needs_reload {
+            self.signal_reload().inspect_err(|_| self.files.drift().needs_reload = true)?;
+        }
+        // Only a primary has a sync set. Standbys receive catalog repairs through replication.
+        if self.state().sync_set.is_some() {
+            self.enforce_catalogs().await?;
+        }
+        self.files.drift().checked_at = Some(started);
+        Ok(())
+    }
+
+    async fn enforce_catalogs(&self) -> Result<(), PostgresError> {
+        let mut slot = self.checker.lock().await;
+        let session = if let Some(session) = slot.take().filter(|session| !session.is_closed()) {
+            session
+        } else {
+            let session = self.new_session().await?;
+            session.rows("configure the session", SESSION_SETTINGS).await?;
+            session
+        };
+        let result = async {
+            if flag(&session.row("read the recovery state", "SELECT pg_is_in_recovery()").await?, 0) {
+                return Ok(());
+            }
+            self.terminate_blockers(&session).await?;
+            self.repair_fence(&session).await?;
+            self.repair_roles(&session).await
+        };
+        let result = result.await;
+        // The session outlives errors: with a full lock table, a new one could not connect.
+        if !matches!(result, Err(PostgresError::Timeout(_))) {
+            *slot = Some(session);
+        }
+        result
+    }
+
+    async fn terminate_blockers(&self, session: &Session) -> Result<(), PostgresError> {
+        let role = literal(&identifier(self.settings.application.as_str()));
+        let sql = format!("{BLOCKERS} AND usesysid = to_regrole({role})");
+        for pid in
+            session.rows("list blocking sessions", &sql).await?.iter().filter_map(|row| field::<i32>(row, 0))
+        {
+            tracing::warn!(unit = %self.settings.unit, pid, "terminating an application session whose locks block the agent");
+            // Unlike `pg_terminate_backend`, a signal needs no lock. It fails only if the session has already ended.
+            let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
+        }
+        Ok(())
+    }
+
+    /// The overrides detected since the agent started, ordered by setting.
+    pub fn drift(&self) -> Vec<Drift> {
+        self.files.drift().entries.values().cloned().collect()
+    }
+
+    /// The interval whose commits are not yet proven to be replicated. A successful [`Replica::set_sync`] ends it.
+    pub fn unverified(&self) -> Option<UnverifiedInterval> {
+        self.files.drift().unverified.clone()
+    }
+}

@@ -1,0 +1,93 @@
+//! Errors of replica operations.
+
+use std::io;
+use std::path::PathBuf;
+
+/// Why a replica operation failed.
+#[derive(Debug, thiserror::Error)]
+pub enum PostgresError {
+    /// No PostgreSQL is installed, or its user is missing.
+    #[error("{0}")]
+    Missing(String),
+    /// A file operation failed.
+    #[error("cannot {operation} {}", path.display())]
+    File {
+        /// The attempted operation.
+        operation: &'static str,
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        #[source]
+        source: io::Error,
+    },
+    /// One of PostgreSQL's programs failed.
+    #[error("{program} failed: {excerpt}")]
+    Tool {
+        /// The program's name.
+        program: String,
+        /// The tail of its standard error.
+        excerpt: String,
+    },
+    /// A PostgreSQL program could not be spawned.
+    #[error("cannot run {program}")]
+    Run {
+        /// The program's name.
+        program: String,
+        /// The cause.
+        #[source]
+        source: io::Error,
+    },
+    /// The agent's or the database's certificate is unusable.
+    #[error("cannot load the certificate")]
+    Identity(#[source] dujiang_pki::Error),
+    /// The guard cannot be started, found or stopped.
+    #[error(transparent)]
+    Guard(#[from] dujiang_service::process::ProcessError),
+    /// The guard did not respond.
+    #[error("the guard did not respond")]
+    GuardUnreachable(#[source] io::Error),
+    /// The guard rejected a command.
+    #[error("the guard rejected the command: {0}")]
+    GuardRejected(String),
+    /// PostgreSQL exited during startup.
+    #[error("PostgreSQL failed to start: {0}")]
+    NotStarted(String),
+    /// A connection or a statement failed.
+    #[error("cannot {operation}")]
+    Sql {
+        /// The attempted operation.
+        operation: &'static str,
+        /// The cause.
+        #[source]
+        source: tokio_postgres::Error,
+    },
+    /// The named operation timed out.
+    #[error("timed out trying to {0}")]
+    Timeout(&'static str),
+    /// The operation was cancelled.
+    #[error("cancelled: {0}")]
+    Cancelled(String),
+    /// The replica is not in the state the action needs.
+    #[error("{0}")]
+    State(String),
+}
+
+impl PostgresError {
+    /// True if a prompt retry may succeed, for example once the upstream is ready.
+    pub fn is_transient(&self) -> bool {
+        matches!(self, Self::Sql { .. } | Self::Timeout(_) | Self::State(_) | Self::Identity(_))
+    }
+
+    /// The error with its causes, in one line.
+    pub fn chain(&self) -> String {
+        dujiang_api::error::chain(self)
+    }
+}
+
+/// Shorthand for [`PostgresError::File`].
+pub(crate) fn file_error<'a>(
+    operation: &'static str,
+    path: &'a std::path::Path,
+) -> impl FnOnce(io::Error) -> PostgresError + 'a {
+    move |source| PostgresError::File { operation, path: path.to_owned(), source }
+}

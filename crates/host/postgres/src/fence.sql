@@ -1,0 +1,115 @@
+-- The platform's schema in every unit's database. The agent runs this as superuser when the unit is initialized, and
+-- again if an object was altered. Single-user mode ends a command at a semicolon followed by an empty line, so
+-- function bodies contain no empty lines.
+
+CREATE SCHEMA dujiang;
+GRANT USAGE ON SCHEMA dujiang TO PUBLIC;
+
+-- The epoch of this database's last promotion. The agent inserts the only row at initialization.
+CREATE TABLE dujiang.fence (
+    only_row boolean PRIMARY KEY DEFAULT true CHECK (only_row),
+    unit text NOT NULL,
+    epoch bigint NOT NULL
+);
+GRANT SELECT ON dujiang.fence TO PUBLIC;
+
+-- The sync sets that commits may wait for: one current row, and several while the set changes. A replaced set
+-- stays valid for statements that began before the change. `names` is the value of synchronous_standby_names.
+CREATE TABLE dujiang.sync_sets (
+    names text PRIMARY KEY,
+    members text[] NOT NULL,
+    required_acks integer NOT NULL,
+    valid_until timestamptz NOT NULL DEFAULT 'infinity'
+);
+
+-- Target of the agent's write probe. A failing disk can serve reads and pass health checks for minutes.
+CREATE TABLE dujiang.probe (
+    only_row boolean PRIMARY KEY DEFAULT true CHECK (only_row),
+    written_at timestamptz NOT NULL DEFAULT now()
+);
+INSERT INTO dujiang.probe DEFAULT VALUES;
+
+-- Statement statistics, if this PostgreSQL build includes the extension.
+DO $$ BEGIN
+    IF EXISTS (SELECT FROM pg_available_extensions WHERE name = 'pg_stat_statements') THEN
+        CREATE EXTENSION pg_stat_statements SCHEMA dujiang;
+    END IF;
+END $$;
+
+-- The first statement of every transaction of an application.
+-- DJ001: the request was meant for another epoch, or this database is not a primary.
+-- DJ002: the session would acknowledge commits no other replica has.
+CREATE FUNCTION dujiang.enter(expected_epoch bigint) RETURNS void
+    LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    current_epoch bigint;
+BEGIN
+    IF pg_is_in_recovery() THEN
+        RAISE EXCEPTION 'this database is a standby' USING ERRCODE = 'DJ001';
+    END IF;
+    SELECT epoch INTO current_epoch FROM dujiang.fence;
+    IF current_epoch IS DISTINCT FROM expected_epoch THEN
+        RAISE EXCEPTION 'epoch % was requested, but the fence is at %', expected_epoch, current_epoch USING ERRCODE = 'DJ001';
+    END IF;
+    IF current_setting('synchronous_commit') <> 'on' THEN
+        RAISE EXCEPTION 'synchronous_commit must be on' USING ERRCODE = 'DJ002';
+    END IF;
+END
+$$;
+
+-- The last statement before the COMMIT of a write. Saves the WAL position for after_commit.
+-- DJ002: as above. DJ003: synchronous_standby_names is not a value that the agent has set.
+CREATE FUNCTION dujiang.before_commit() RETURNS void
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+BEGIN
+    IF current_setting('synchronous_commit') <> 'on' THEN
+        RAISE EXCEPTION 'synchronous_commit must be on' USING ERRCODE = 'DJ002';
+    END IF;
+    -- A cancelled wait for the sync set is reported by a warning, which the session must not suppress.
+    PERFORM set_config('client_min_messages', 'warning', true), set_config('dujiang.commit_after',
+        CASE WHEN required_acks > 0 AND pg_current_xact_id_if_assigned() IS NOT NULL
+            THEN pg_current_wal_insert_lsn()::text ELSE '' END, false)
+    FROM dujiang.sync_sets
+    WHERE names = current_setting('synchronous_standby_names') AND statement_timestamp() <= valid_until;
+    IF NOT FOUND THEN
+        RAISE EXCEPTION 'synchronous_standby_names is overridden' USING ERRCODE = 'DJ003';
+    END IF;
+END
+$$;
+
+-- The first statement after that COMMIT. A reload that weakens synchronous_standby_names releases waiting commits
+-- without a warning, so this function compares WAL positions instead of trusting the wait.
+-- DJ004: the commit is not proven to be on the sync set; its outcome is unknown.
+CREATE FUNCTION dujiang.after_commit() RETURNS void
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    -- SQL cannot read the position of the commit record, but it lies between these two.
+    lower_bound pg_lsn := nullif(current_setting('dujiang.commit_after'), '');
+    upper_bound pg_lsn := pg_current_wal_flush_lsn();
+BEGIN
+    IF lower_bound IS NULL THEN
+        RETURN;
+    END IF;
+    -- Without a recent reload the wait used the setting that before_commit checked. The upper bound is not required
+    -- then: it includes later commits of other sessions, and waiting for them would add latency.
+    IF pg_conf_load_time() < statement_timestamp() - interval '10 seconds' AND EXISTS (
+        SELECT FROM pg_stat_get_wal_senders() WHERE sync_priority > 0 AND flush_lsn > lower_bound
+    ) THEN
+        RETURN;
+    END IF;
+    -- The pauses grow from 1 ms and add up to about four seconds.
+    FOR attempt IN 1..180 LOOP
+        IF EXISTS (SELECT FROM dujiang.sync_sets WHERE valid_until = 'infinity' AND required_acks <= (
+            SELECT count(DISTINCT application_name)
+            FROM pg_stat_get_wal_senders() AS sender, pg_stat_get_activity(sender.pid)
+            WHERE application_name = ANY (members) AND flush_lsn >= upper_bound
+        )) THEN
+            RETURN;
+        END IF;
+        PERFORM pg_sleep(attempt * 0.00025), pg_stat_clear_snapshot();
+    END LOOP;
+    RAISE EXCEPTION 'the sync set has not flushed WAL up to %', upper_bound USING ERRCODE = 'DJ004';
+END
+$$;
+
+GRANT EXECUTE ON FUNCTION dujiang.enter, dujiang.before_commit, dujiang.after_commit TO PUBLIC;

@@ -1,0 +1,37 @@
+//! The guard's child process: drops privileges, sets the parent-death signal and executes `postgres`.
+
+use std::convert::Infallible;
+use std::os::unix::process::CommandExt;
+use std::path::Path;
+use std::process::Command;
+
+use dujiang_service::process::Priority;
+use nix::sys::prctl::set_pdeathsig;
+use nix::sys::signal::{SigSet, Signal};
+use nix::unistd::{Gid, Pid, Uid, getppid, setgid, setgroups, setuid};
+use rustix::process::nice;
+
+use super::protocol::{GuardError, Spec, system};
+
+/// Replaces this process with PostgreSQL; returns only on failure.
+///
+/// `guard` is the parent's PID. Must run on the main thread of a single-threaded process.
+pub fn exec(spec: &Path, guard: i32) -> Result<Infallible, GuardError> {
+    let spec = Spec::read(spec)?;
+    if let Some(user) = spec.user {
+        setgroups(&[Gid::from_raw(user.gid)]).map_err(system("drop supplementary groups"))?;
+        setgid(Gid::from_raw(user.gid)).map_err(system("change the group"))?;
+        setuid(Uid::from_raw(user.uid)).map_err(system("change the user"))?;
+    }
+    // Must follow `setuid`, which clears the parent-death signal.
+    set_pdeathsig(Signal::SIGQUIT).map_err(system("set the parent-death signal"))?;
+    // If the guard has already died, the signal will never be delivered.
+    if getppid() != Pid::from_raw(guard) {
+        return Err(GuardError::Orphaned);
+    }
+    SigSet::empty().thread_set_mask().map_err(system("unblock signals"))?;
+    // PostgreSQL must not starve the guard of CPU time.
+    nice(Priority::Serving as i32).map_err(system("lower the priority"))?;
+    let error = Command::new(&spec.program).args(&spec.args).exec();
+    Err(system("start PostgreSQL")(error))
+}

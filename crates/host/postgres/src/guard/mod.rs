@@ -1,0 +1,23 @@
+//! The guard: PostgreSQL's parent process, which stops a primary when its lease expires.
+//!
+//! The agent can be killed, frozen or slow, so a dedicated process enforces the deadline:
+//!
+//! | failure | what stops the primary |
+//! |---|---|
+//! | the agent is dead, frozen or cannot renew | the guard, at the deadline |
+//! | the guard is killed | the kernel, with the parent-death signal `SIGQUIT` |
+//! | the guard is frozen | the agent, after a timeout (see [`client`]) |
+//!
+//! An expired lease is never renewed. The guard exits only after every PostgreSQL process has, so its normal
+//! exit proves that the replica cannot commit.
+
+mod child;
+pub mod client;
+mod event_loop;
+mod protocol;
+
+pub use child::exec;
+pub use event_loop::run;
+pub use protocol::{
+    Exit, GuardError, KILL_AFTER_MS, LEASE_MS_MAX, Lease, ShutdownMode, Spec, Status, UserIds, address,
+};

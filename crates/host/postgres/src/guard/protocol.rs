@@ -1,0 +1,170 @@
+//! The guard's configuration file, socket commands, exit record and errors.
+
+use std::io;
+use std::os::linux::net::SocketAddrExt;
+use std::os::unix::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+/// Time from `SIGQUIT` to `SIGKILL`. An immediate shutdown takes milliseconds unless PostgreSQL is frozen or
+/// blocked on I/O.
+pub const KILL_AFTER_MS: u64 = 300;
+/// Longest accepted lease; a later deadline indicates a bug.
+pub const LEASE_MS_MAX: u64 = 60_000;
+/// Longest line of the protocol; commands have less than a hundred bytes.
+pub(super) const LINE_BYTES_MAX: usize = 1024;
+
+/// The guard's configuration, passed as a JSON file.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Spec {
+    /// Unique ID of this run, used in the socket name and the exit record.
+    pub token: String,
+    /// The `postgres` program.
+    pub program: PathBuf,
+    /// Its arguments.
+    pub args: Vec<String>,
+    /// The user to run PostgreSQL as; `None` keeps the guard's user.
+    pub user: Option<UserIds>,
+    /// Lock file that allows only one guard per replica.
+    pub lock: PathBuf,
+    /// Path of the [`Exit`] record.
+    pub exit: PathBuf,
+}
+
+impl Spec {
+    /// Reads the file.
+    pub fn read(path: &Path) -> Result<Self, GuardError> {
+        let invalid = |source| GuardError::Spec { path: path.to_owned(), source };
+        dujiang_service::files::read_json(path)
+            .map_err(invalid)?
+            .ok_or_else(|| invalid(io::Error::from(io::ErrorKind::NotFound)))
+    }
+}
+
+/// The guard's socket address. It is abstract, so a killed guard leaves no file.
+pub fn address(token: &str) -> io::Result<SocketAddr> {
+    SocketAddr::from_abstract_name(format!("dujiang-guard-{token}"))
+}
+
+/// Numeric ids of a user.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UserIds {
+    /// User.
+    pub uid: u32,
+    /// Primary group.
+    pub gid: u32,
+}
+
+/// A command to the guard: one JSON object per line. The response is one line with a [`Status`].
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(super) enum Command {
+    /// Extend (or begin) the lease.
+    Lease(Deadline),
+    /// Stop PostgreSQL.
+    Stop(ShutdownMode),
+    /// Report the status.
+    Status(Empty),
+}
+
+/// When a lease ends.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Deadline {
+    /// On `CLOCK_BOOTTIME`, in milliseconds.
+    pub(super) until_ms: u64,
+}
+
+/// An empty object.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) struct Empty {}
+
+/// How to stop PostgreSQL.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ShutdownMode {
+    /// Fast shutdown (`SIGINT`): terminates sessions, writes a shutdown checkpoint and sends it to the
+    /// standbys.
+    Fast,
+    /// Immediate shutdown (`SIGQUIT`, then `SIGKILL` after [`KILL_AFTER_MS`]). The next start runs crash
+    /// recovery.
+    Immediate,
+    /// `SIGKILL` to every process.
+    Kill,
+}
+
+/// State of a guard and its PostgreSQL server.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Status {
+    /// Process id of the postmaster.
+    pub postmaster: i32,
+    /// True while any process of PostgreSQL is left.
+    pub running: bool,
+    /// The lease.
+    pub lease: Lease,
+    /// Why the command was rejected, if it was.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub rejected: Option<String>,
+}
+
+/// The state of a lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "name", rename_all = "lowercase")]
+pub enum Lease {
+    /// No lease was granted; a standby needs none.
+    None,
+    /// The lease is valid.
+    Held {
+        /// Milliseconds left.
+        remaining_ms: u64,
+    },
+    /// The lease has expired and cannot be renewed.
+    Expired,
+}
+
+/// The record that the guard writes after the last PostgreSQL process has exited.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Exit {
+    /// The run's [`Spec::token`].
+    pub token: String,
+    /// Exit status of the postmaster, if it exited.
+    pub status: Option<i32>,
+    /// Signal that ended the postmaster, if one did.
+    pub signal: Option<i32>,
+    /// True if the lease had expired.
+    pub lease_expired: bool,
+}
+
+/// A fatal error of the guard.
+#[derive(Debug, thiserror::Error)]
+pub enum GuardError {
+    /// The file given as argument is missing or not a [`Spec`].
+    #[error("cannot read the guard's configuration {}", path.display())]
+    Spec {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        #[source]
+        source: io::Error,
+    },
+    /// Another guard is running for the same replica.
+    #[error("another guard holds {}", .0.display())]
+    Locked(PathBuf),
+    /// The guard has exited, so nothing would enforce the lease.
+    #[error("the guard exited before PostgreSQL was started")]
+    Orphaned,
+    /// A system call failed.
+    #[error("cannot {operation}")]
+    System {
+        /// The attempted operation.
+        operation: &'static str,
+        /// The cause.
+        #[source]
+        source: io::Error,
+    },
+}
+
+/// Shorthand for [`GuardError::System`].
+pub(super) fn system<E: Into<io::Error>>(operation: &'static str) -> impl FnOnce(E) -> GuardError {
+    move |source| GuardError::System { operation, source: source.into() }
+}

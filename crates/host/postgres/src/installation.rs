@@ -1,0 +1,235 @@
+//! Locates the installed PostgreSQL binaries and runs them as the right user.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::{MetadataExt, PermissionsExt, fchown};
+use std::os::unix::process::CommandExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{Output, Stdio};
+use std::time::Duration;
+use std::{fs, io};
+
+use dujiang_service::files;
+use dujiang_service::process::{ENV_RECORD, Priority};
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::{Gid, Pid, Uid, User, chown};
+use tokio::io::AsyncWriteExt;
+use tokio::process::Command;
+use tokio::time::timeout;
+
+use crate::error::{PostgresError, file_error};
+use crate::guard::UserIds;
+
+/// Overrides the directory of the binaries.
+const ENV_BIN: &str = "DUJIANG_PG_BIN";
+/// Contains one directory per major version.
+const DEBIAN: &str = "/usr/lib/postgresql";
+/// Oldest major version: `pg_rewind --config-file` and the role `pg_checkpoint` came with it.
+const VERSION_MIN: u32 = 15;
+/// The user for PostgreSQL when the agent is root, which PostgreSQL refuses to run as.
+const USER: &str = "postgres";
+/// Allows for loading the binary from a slow disk.
+const VERSION_TIMEOUT: Duration = Duration::from_secs(10);
+/// Length of the standard error tail that errors include.
+const EXCERPT_BYTES: usize = 2000;
+
+/// A PostgreSQL installation.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Installation {
+    bin: PathBuf,
+    user: Option<UserIds>,
+}
+
+impl Installation {
+    /// Uses `DUJIANG_PG_BIN` or the newest installed version. As root, also requires the user `postgres`.
+    pub fn find() -> Result<Self, PostgresError> {
+        let bin = match std::env::var_os(ENV_BIN) {
+            Some(bin) => PathBuf::from(bin),
+            None => newest(Path::new(DEBIAN)).ok_or_else(|| {
+                PostgresError::Missing(format!(
+                    "no PostgreSQL {VERSION_MIN} or newer in {DEBIAN}: install the package postgresql, or set {ENV_BIN}"
+                ))
+            })?,
+        };
+        if !bin.join("postgres").is_file() {
+            return Err(PostgresError::Missing(format!(
+                "{} does not contain a postgres binary",
+                bin.display()
+            )));
+        }
+        let user = if Uid::effective().is_root() {
+            let user = User::from_name(USER).ok().flatten().ok_or_else(|| {
+                PostgresError::Missing(format!(
+                    "PostgreSQL does not run as root, and there is no user {USER}"
+                ))
+            })?;
+            Some(UserIds { uid: user.uid.as_raw(), gid: user.gid.as_raw() })
+        } else {
+            None
+        };
+        Ok(Self { bin, user })
+    }
+
+    /// Path of one of the programs.
+    pub fn path(&self, program: &str) -> PathBuf {
+        self.bin.join(program)
+    }
+
+    /// The `pg_stat_statements` library, if this build includes it.
+    pub(crate) fn stat_statements_library(&self) -> Option<PathBuf> {
+        let library = self.bin.with_file_name("lib").join("pg_stat_statements.so");
+        library.is_file().then_some(library)
+    }
+
+    /// PostgreSQL's user, if it differs from the current one.
+    pub fn user(&self) -> Option<UserIds> {
+        self.user
+    }
+
+    /// Makes a command run as PostgreSQL's user.
+    pub(crate) fn set_user(&self, command: &mut std::process::Command) {
+        if let Some(user) = self.user {
+            command.uid(user.uid).gid(user.gid);
+        }
+    }
+
+    /// Creates a directory with mode 0700, owned by PostgreSQL's user.
+    pub fn create_dir(&self, path: &Path) -> Result<(), PostgresError> {
+        fs::create_dir_all(path).map_err(file_error("create", path))?;
+        fs::set_permissions(path, fs::Permissions::from_mode(0o700)).map_err(file_error("chmod", path))?;
+        self.chown(path)
+    }
+
+    /// Atomically writes a file that only PostgreSQL's user can read. It has its owner before it becomes visible.
+    pub(crate) fn write_private(&self, path: &Path, text: &str) -> Result<(), PostgresError> {
+        let (uid, gid) = self.user.map(|user| (user.uid, user.gid)).unzip();
+        files::replace(path, text.as_bytes(), files::MODE_SECRET, |file| fchown(file, uid, gid))
+            .map_err(file_error("write", path))
+    }
+
+    /// Makes PostgreSQL's user the owner of `path`.
+    pub fn chown(&self, path: &Path) -> Result<(), PostgresError> {
+        let Some(user) = self.user else { return Ok(()) };
+        chown(path, Some(Uid::from_raw(user.uid)), Some(Gid::from_raw(user.gid)))
+            .map_err(|errno| file_error("chown", path)(io::Error::from(errno)))
+    }
+
+    /// Checks that PostgreSQL's user can traverse the ancestors of `dir`; PostgreSQL's own error is unclear.
+    pub fn check_reachable(&self, dir: &Path) -> Result<(), PostgresError> {
+        let Some(user) = self.user else { return Ok(()) };
+        for ancestor in dir.ancestors().skip(1) {
+            let Ok(meta) = fs::metadata(ancestor) else { continue };
+            let mode = meta.mode();
+            let may_enter = if meta.uid() == user.uid {
+                mode & 0o100 != 0
+            } else if meta.gid() == user.gid {
+                mode & 0o010 != 0
+            } else {
+                mode & 0o001 != 0
+            };
+            if !may_enter {
+                return Err(PostgresError::Missing(format!(
+                    "user {USER} cannot access {}: run chmod o+x on it, or choose another data directory",
+                    ancestor.display()
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// The version of the server, e.g. `15.14`.
+    pub async fn version(&self) -> Result<String, PostgresError> {
+        let args = vec!["--version".to_owned()];
+        let (env, input, limit, marker) = (BTreeMap::new(), String::new(), VERSION_TIMEOUT, Path::new(""));
+        let priority = Priority::Serving;
+        let output = self
+            .run(Invocation { program: "postgres", args, env, input, timeout: limit, marker, priority })
+            .await?;
+        // "postgres (PostgreSQL) 15.14 (Debian 15.14-0+deb12u1)"
+        Ok(output.split_whitespace().nth(2).unwrap_or("unknown").to_owned())
+    }
+
+    /// Runs a program to completion and returns its standard output.
+    pub async fn run(&self, invocation: Invocation<'_>) -> Result<String, PostgresError> {
+        let program = invocation.program.to_owned();
+        let failed = |source| PostgresError::Run { program: program.clone(), source };
+        let mut command = Command::new(self.path(invocation.program));
+        command.args(&invocation.args).envs(&invocation.env).current_dir("/").process_group(0);
+        // The output is parsed, so it must not be localized.
+        command.env("LC_ALL", "C").env(ENV_RECORD, invocation.marker);
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
+        command.stdin(if invocation.input.is_empty() { Stdio::null() } else { Stdio::piped() });
+        self.set_user(command.as_std_mut());
+        let mut child = command.spawn().map_err(failed)?;
+        // Cancelling this future kills the whole process group.
+        let group = child.id().and_then(|pid| i32::try_from(pid).ok());
+        let _group = KillOnDrop(group);
+        if let Some(group) = group {
+            invocation.priority.apply(group);
+        }
+        let stdin = child.stdin.take();
+        let input = invocation.input.as_bytes();
+        let feed = async move {
+            if let Some(mut stdin) = stdin {
+                // The exit status explains a failure better than the broken pipe.
+                let _ = stdin.write_all(input).await;
+            }
+        };
+        let both = async { tokio::join!(feed, child.wait_with_output()).1 };
+        let Ok(result) = timeout(invocation.timeout, both).await else {
+            return Err(PostgresError::Tool {
+                program,
+                excerpt: format!("timed out after {:?}", invocation.timeout),
+            });
+        };
+        let Output { status, stdout, stderr } = result.map_err(failed)?;
+        if status.success() {
+            Ok(String::from_utf8_lossy(&stdout).into_owned())
+        } else {
+            Err(PostgresError::Tool { program, excerpt: format!("{status}: {}", excerpt(&stderr)) })
+        }
+    }
+}
+
+/// An invocation of a PostgreSQL program.
+#[derive(Debug)]
+pub struct Invocation<'a> {
+    /// Name of the program.
+    pub program: &'a str,
+    /// Its arguments; never a secret.
+    pub args: Vec<String>,
+    /// Added to its environment.
+    pub env: BTreeMap<&'static str, String>,
+    /// Its standard input.
+    pub input: String,
+    /// Time after which the program is killed.
+    pub timeout: Duration,
+    /// Value of [`ENV_RECORD`], by which a restarted agent finds the process.
+    pub marker: &'a Path,
+    /// CPU priority.
+    pub priority: Priority,
+}
+
+/// Kills a process group when dropped.
+struct KillOnDrop(Option<i32>);
+
+impl Drop for KillOnDrop {
+    fn drop(&mut self) {
+        if let Some(group) = self.0 {
+            let _ = killpg(Pid::from_raw(group), Signal::SIGKILL);
+        }
+    }
+}
+
+/// The end of a text, in one line, at most [`EXCERPT_BYTES`] long.
+pub(crate) fn excerpt(text: &[u8]) -> String {
+    let tail = &text[text.len().saturating_sub(EXCERPT_BYTES)..];
+    let text = String::from_utf8_lossy(tail);
+    text.lines().map(str::trim).filter(|line| !line.is_empty()).collect::<Vec<_>>().join("; ")
+}
+
+fn newest(versions: &Path) -> Option<PathBuf> {
+    let entries = fs::read_dir(versions).ok()?.flatten();
+    let numbers = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok());
+    let newest = numbers.filter(|version| *version >= VERSION_MIN).max()?;
+    Some(versions.join(newest.to_string()).join("bin"))
+}

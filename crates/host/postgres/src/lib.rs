@@ -1,0 +1,41 @@
+//! Manages one PostgreSQL replica of a unit, from initialization through promotion to rejoining after a failover.
+//!
+//! [`Replica`] executes the actions that the state machine in `dujiang_unit::agent` chooses; each module adds one group
+//! of them. PostgreSQL always runs under a [`guard`], and [`State`] is what survives a restart of the agent.
+
+mod bootstrap;
+mod catalog;
+mod certificate;
+mod config;
+mod drift;
+mod enforce;
+mod error;
+pub mod guard;
+mod health;
+mod installation;
+mod lifecycle;
+mod losses;
+mod metrics;
+mod monitor;
+mod observe;
+mod partial_segments;
+mod primary;
+mod rebuild;
+mod recovery_target;
+mod replica;
+mod settings;
+pub mod shared_memory;
+mod sql;
+mod standby;
+mod state;
+mod stats;
+pub mod test_promotion;
+pub mod wal;
+
+pub use error::PostgresError;
+pub use installation::Installation;
+pub use metrics::collect_metrics;
+pub use replica::Replica;
+pub use settings::{ListenMode, ROLE_AGENT, ROLE_REPLICATION, Settings, Tuning};
+pub use standby::WalCompatibility;
+pub use state::{RebuildHistory, State, Upstream};

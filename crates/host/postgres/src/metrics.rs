@@ -1,0 +1,249 @@
+//! PostgreSQL metrics, named as in `postgres_exporter` so that its dashboards and rules work.
+
+use std::time::{Duration, Instant};
+
+use dujiang_service::metrics::{Labels, MetricFamily};
+use futures_util::future::join_all;
+use tokio::time::timeout;
+
+use crate::error::PostgresError;
+use crate::replica::{MetricsSession, Replica, Sample};
+use crate::sql::{Session, field, is_server_error};
+
+/// Time for all queries on one database.
+const SCRAPE_TIMEOUT: Duration = Duration::from_secs(3);
+/// Metrics queries give up instead of waiting for locks.
+const SESSION_SETTINGS: &str = "SET lock_timeout = '200ms'; SET statement_timeout = '2s'";
+
+/// A query whose rows contain the labels, followed by one value per metric.
+struct Query {
+    sql: &'static str,
+    labels: &'static [&'static str],
+    metrics: &'static [(&'static str, &'static str)],
+}
+
+const QUERIES: &[Query] = &[
+    Query {
+        sql: "SELECT datname, numbackends, xact_commit, xact_rollback, blks_read, blks_hit, tup_returned, tup_fetched, \
+            tup_inserted, tup_updated, tup_deleted, conflicts, temp_bytes, deadlocks FROM pg_stat_database \
+            WHERE datname = current_database()",
+        labels: &["datname"],
+        metrics: &[
+            ("pg_stat_database_numbackends", "Sessions"),
+            ("pg_stat_database_xact_commit", "Transactions committed"),
+            ("pg_stat_database_xact_rollback", "Transactions rolled back"),
+            ("pg_stat_database_blks_read", "Blocks read from disk"),
+            ("pg_stat_database_blks_hit", "Blocks found in shared buffers"),
+            ("pg_stat_database_tup_returned", "Rows read by scans"),
+            ("pg_stat_database_tup_fetched", "Rows fetched"),
+            ("pg_stat_database_tup_inserted", "Rows inserted"),
+            ("pg_stat_database_tup_updated", "Rows updated"),
+            ("pg_stat_database_tup_deleted", "Rows deleted"),
+            ("pg_stat_database_conflicts", "Queries cancelled by recovery conflicts"),
+            ("pg_stat_database_temp_bytes", "Bytes written to temporary files"),
+            ("pg_stat_database_deadlocks", "Deadlocks"),
+        ],
+    },
+    Query {
+        sql: "SELECT datname, pg_database_size(oid), age(datfrozenxid) FROM pg_database WHERE datname = current_database()",
+        labels: &["datname"],
+        metrics: &[
+            ("pg_database_size_bytes", "Size on disk"),
+            ("pg_database_frozen_age", "Age of the oldest unfrozen transaction ID; writes stop at 2 billion"),
+        ],
+    },
+    Query {
+        sql: "SELECT mode, count(*), count(*) FILTER (WHERE NOT granted) FROM pg_locks WHERE database IS NOT NULL GROUP BY mode",
+        labels: &["mode"],
+        metrics: &[("pg_locks_count", "Locks held or waited for"), ("pg_locks_waiting", "Locks waited for")],
+    },
+    Query {
+        sql: "SELECT coalesce(state, 'none'), count(*), coalesce(extract(epoch FROM max(clock_timestamp() - xact_start)), 0) \
+            FROM pg_stat_activity WHERE backend_type = 'client backend' AND usename <> 'dujiang' GROUP BY 1",
+        labels: &["state"],
+        metrics: &[
+            ("pg_stat_activity_count", "Client sessions by state"),
+            ("pg_stat_activity_max_tx_duration", "Seconds the longest transaction has lasted"),
+        ],
+    },
+    Query {
+        sql: "SELECT application_name, pg_wal_lsn_diff(sent_lsn, replay_lsn), coalesce(extract(epoch FROM flush_lag), 0), \
+            coalesce(extract(epoch FROM replay_lag), 0) FROM pg_stat_replication WHERE replay_lsn IS NOT NULL",
+        labels: &["standby"],
+        metrics: &[
+            ("pg_stat_replication_pg_wal_lsn_diff", "WAL bytes that a standby has not replayed"),
+            ("pg_stat_replication_flush_lag_seconds", "Flush lag of a standby"),
+            ("pg_stat_replication_replay_lag_seconds", "Replay lag of a standby"),
+        ],
+    },
+    Query {
+        sql: "SELECT pg_is_in_recovery()::int, CASE WHEN NOT pg_is_in_recovery() \
+            OR pg_last_wal_receive_lsn() = pg_last_wal_replay_lsn() THEN 0 \
+            ELSE coalesce(extract(epoch FROM clock_timestamp() - pg_last_xact_replay_timestamp()), 0) END",
+        labels: &[],
+        metrics: &[
+            ("pg_replication_is_replica", "1 if the server is a standby"),
+            (
+                "pg_replication_lag_seconds",
+                "Age of the last replayed commit; 0 if all received WAL is replayed",
+            ),
+        ],
+    },
+    // The 50 tables with the most dead tuples.
+    Query {
+        sql: "SELECT t.relname, n_live_tup, n_dead_tup, relpages::bigint * 8192, seq_scan, \
+            coalesce(extract(epoch FROM clock_timestamp() - greatest(last_vacuum, last_autovacuum)), 0) \
+            FROM pg_stat_user_tables AS t JOIN pg_class AS c ON c.oid = t.relid ORDER BY n_dead_tup DESC, t.relname LIMIT 50",
+        labels: &["relname"],
+        metrics: &[
+            ("pg_stat_user_tables_n_live_tup", "Rows"),
+            ("pg_stat_user_tables_n_dead_tup", "Dead tuples"),
+            ("pg_stat_user_tables_size_bytes", "Size at the last vacuum"),
+            ("pg_stat_user_tables_seq_scan", "Sequential scans"),
+            ("pg_stat_user_tables_vacuum_age_seconds", "Time since the last vacuum, if there was one"),
+        ],
+    },
+    // The 20 statements with the highest total time. Their text is normalized and contains no customer data.
+    Query {
+        sql: STATEMENTS,
+        labels: &["queryid", "query"],
+        metrics: &[
+            ("pg_stat_statements_calls_total", "Times a statement was run"),
+            ("pg_stat_statements_seconds_total", "Total execution time"),
+            ("pg_stat_statements_rows_total", "Rows returned or affected"),
+        ],
+    },
+];
+
+const STATEMENTS: &str = "SELECT queryid, left(regexp_replace(min(query), '\\s+', ' ', 'g'), 120), sum(calls), \
+    sum(total_exec_time) / 1000, sum(rows) FROM dujiang.pg_stat_statements WHERE queryid IS NOT NULL \
+    AND dbid = (SELECT oid FROM pg_database WHERE datname = current_database()) \
+    GROUP BY queryid ORDER BY sum(total_exec_time) DESC LIMIT 20";
+
+/// Expensive queries whose results change only with a vacuum.
+const HOURLY: &[Query] = &[Query {
+    sql: INDEXES,
+    labels: &["relname", "indexrelname"],
+    metrics: &[
+        ("pg_index_size_bytes", "Size of an index at the last vacuum"),
+        ("pg_index_bloat_bytes", "Estimated index bloat; up to a third of the size is normal"),
+    ],
+}];
+const HOUR: Duration = Duration::from_secs(3600);
+
+/// Size and estimated bloat of the 20 largest B-tree indexes.
+///
+/// The ideal size is one metapage plus leaf pages at fillfactor 90. A tuple has a 4-byte line pointer, an
+/// 8-byte header, 8 more bytes if it has nulls, and its values padded to 8 bytes. A page has 8,192 bytes with
+/// 40 of overhead. Deduplication makes this an underestimate. Sources: PostgreSQL manual, "Database Page
+/// Layout", and <https://github.com/ioguix/pgsql-bloat-estimation>.
+const INDEXES: &str = "
+    WITH largest AS (
+        SELECT indexrelid, indrelid, indkey, relname, relpages, reltuples
+        FROM pg_index JOIN pg_class ON pg_class.oid = indexrelid
+        WHERE relam = (SELECT oid FROM pg_am WHERE amname = 'btree') AND reltuples > 0
+            AND indrelid >= 16384 AND relnamespace <> 'pg_toast'::regnamespace
+        ORDER BY relpages DESC, relname LIMIT 20
+    )
+    SELECT pg_class.relname, largest.relname, largest.relpages::bigint * 8192,
+        greatest(0, largest.relpages - 1 - ceil(largest.reltuples / floor((8192 - 40) * 0.9 / bytes))) * 8192
+    FROM largest JOIN pg_class ON pg_class.oid = indrelid CROSS JOIN LATERAL (
+        SELECT 4 + 8 + CASE WHEN max(stanullfrac) > 0 THEN 8 ELSE 0 END
+            + 8 * ceil(sum((1 - stanullfrac) * stawidth) / 8) AS bytes
+        FROM unnest(indkey) WITH ORDINALITY AS part (attribute, place) LEFT JOIN pg_statistic
+            -- Statistics of an expression belong to the index.
+            ON starelid = CASE attribute WHEN 0 THEN indexrelid ELSE indrelid END
+            AND staattnum = CASE attribute WHEN 0 THEN place ELSE attribute END AND NOT stainherit
+        HAVING count(stawidth) = count(*)
+    ) AS entry";
+
+/// Collects metrics from the replicas concurrently. An unresponsive one yields only `pg_up 0`.
+pub async fn collect_metrics(replicas: &[&Replica]) -> Vec<MetricFamily> {
+    let samples = join_all(replicas.iter().map(|replica| replica.samples())).await;
+    let mut up = MetricFamily::gauge("pg_up", "1 if the database responded");
+    let declared = QUERIES.iter().chain(HOURLY).flat_map(|query| query.metrics);
+    let mut families: Vec<MetricFamily> =
+        declared.map(|(name, help)| MetricFamily::untyped(name, help)).collect();
+    for (replica, samples) in replicas.iter().zip(samples) {
+        let common_labels =
+            || vec![("process", "postgres".to_owned()), ("unit", replica.settings.unit.to_string())];
+        up.add(common_labels(), f64::from(u8::from(samples.is_some())));
+        for Sample { family, labels, value } in samples.into_iter().flatten() {
+            families[family].add([common_labels(), labels].concat(), value);
+        }
+    }
+    families.insert(0, up);
+    families
+}
+
+impl Replica {
+    async fn samples(&self) -> Option<Vec<Sample>> {
+        let mut slot = self.metrics_session.lock().await;
+        match timeout(SCRAPE_TIMEOUT, self.scrape(slot.take())).await {
+            Ok(Ok((samples, connection))) => {
+                // A session is reused only after success; a stalled one is dropped.
+                *slot = Some(connection);
+                Some(samples)
+            }
+            Ok(Err(error)) => {
+                tracing::debug!(unit = %self.settings.unit, error = %error.chain(), "cannot collect database metrics");
+                None
+            }
+            Err(_) => None,
+        }
+    }
+
+    async fn scrape(
+        &self,
+        connection: Option<MetricsSession>,
+    ) -> Result<(Vec<Sample>, MetricsSession), PostgresError> {
+        let mut connection =
+            if let Some(open) = connection.filter(|connection| !connection.session.is_closed()) {
+                open
+            } else {
+                let session = self.new_session().await?;
+                session.rows("configure the session", SESSION_SETTINGS).await?;
+                MetricsSession { session, hourly: None }
+            };
+        let mut samples = run_queries(&connection.session, QUERIES, 0).await?;
+        let cached = connection.hourly.take().filter(|(queried_at, _)| queried_at.elapsed() < HOUR);
+        let hourly = if let Some(hourly) = cached {
+            hourly
+        } else {
+            let first = QUERIES.iter().map(|query| query.metrics.len()).sum();
+            (Instant::now(), run_queries(&connection.session, HOURLY, first).await?)
+        };
+        samples.extend(hourly.1.iter().cloned());
+        connection.hourly = Some(hourly);
+        Ok((samples, connection))
+    }
+}
+
+/// Runs the queries in order. `first` is the index of the first query's first metric family.
+async fn run_queries(
+    session: &Session,
+    queries: &[Query],
+    mut first: usize,
+) -> Result<Vec<Sample>, PostgresError> {
+    let mut samples = Vec::new();
+    for query in queries {
+        let rows = match session.rows("read metrics", query.sql).await {
+            // `pg_stat_statements` may not be installed.
+            Err(error) if query.sql == STATEMENTS && is_server_error(&error) => Vec::new(),
+            rows => rows?,
+        };
+        for row in rows {
+            let label = |(index, name): (usize, &&'static str)| {
+                (*name, field::<String>(&row, index).unwrap_or_default())
+            };
+            let labels: Labels = query.labels.iter().enumerate().map(label).collect();
+            for number in 0..query.metrics.len() {
+                if let Some(value) = field(&row, labels.len() + number) {
+                    samples.push(Sample { family: first + number, labels: labels.clone(), value });
+                }
+            }
+        }
+        first += query.metrics.len();
+    }
+    Ok(samples)
+}

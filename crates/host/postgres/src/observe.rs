@@ -1,0 +1,258 @@
+//! Observes a replica's data directory and server, as input for the agent state machine.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dujiang_api::report::StandbyReport;
+use dujiang_api::{DcId, Epoch, Lsn, Position};
+use dujiang_service::lock;
+use dujiang_service::process::Priority;
+use dujiang_unit::agent::{Data, Process};
+use tokio::time::timeout;
+use tokio_postgres::SimpleQueryRow;
+
+use crate::config::sync_names;
+use crate::drift::{FENCE, SYNC_NAMES};
+use crate::error::PostgresError;
+use crate::health::REQUIRED_FILES;
+use crate::installation::Invocation as Tool;
+use crate::replica::{Replica, SealCache};
+use crate::sql::{Session, field, flag};
+use crate::wal;
+
+/// Short, so that the state machine learns promptly of a stalled server.
+const OBSERVE_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long reading the control file may take.
+const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Reads the state of a primary or a standby in one round trip.
+const OBSERVE: &str = "SELECT pg_is_in_recovery(), \
+     CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_current_wal_flush_lsn() END, \
+     CASE WHEN pg_is_in_recovery() THEN NULL ELSE pg_walfile_name(pg_current_wal_flush_lsn()) END, \
+     pg_last_wal_receive_lsn(), pg_last_wal_replay_lsn(), \
+     (SELECT wait_event FROM pg_stat_activity WHERE backend_type = 'startup'), \
+     (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'walreceiver'), \
+     (SELECT status = 'streaming' FROM pg_stat_wal_receiver), \
+     current_setting('synchronous_standby_names'), current_setting('primary_conninfo'), \
+     current_setting('primary_slot_name'), \
+     (SELECT sum(checksum_failures) FROM pg_stat_database) AS checksum_failures, \
+     CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END AS replay_paused, \
+     current_setting('recovery_min_apply_delay') AS replay_delay";
+
+/// A standby that reports more WAL flushed than was sent to it has diverged, and does not count as streaming.
+const STANDBYS: &str = "SELECT application_name, state = 'streaming' AND flush_lsn <= sent_lsn, flush_lsn, \
+     greatest(pg_wal_lsn_diff(pg_current_wal_flush_lsn(), flush_lsn), 0)::bigint \
+     FROM pg_stat_replication WHERE flush_lsn IS NOT NULL";
+
+/// Wait events of a startup process that has replayed all local WAL.
+const IDLE: [&str; 2] = ["RecoveryRetrieveRetryInterval", "RecoveryWalStream"];
+
+impl Replica {
+    /// What the data directory holds.
+    pub fn data(&self) -> Data {
+        let data = self.pgdata();
+        if self.state().broken {
+            Data::Broken
+        } else if REQUIRED_FILES.iter().all(|name| data.join(name).is_file()) {
+            Data::Present
+        } else if data.exists() {
+            Data::Broken
+        } else {
+            Data::Absent
+        }
+    }
+
+    /// Observes the server. The caller fills in a primary's `healthy` and `confirmed`.
+    pub async fn observe(&self) -> Result<Process, PostgresError> {
+        if self.is_stopped().await? {
+            return Ok(Process::Stopped { sealed: self.sealed().await });
+        }
+        match timeout(OBSERVE_TIMEOUT, self.query_state()).await {
+            Ok(Ok(process)) => Ok(process),
+            Ok(Err(error)) => {
+                tracing::debug!(unit = %self.settings.unit, error = %error.chain(), "PostgreSQL did not respond");
+                self.record_failure(&error);
+                self.close_sessions().await;
+                // The server may have just exited.
+                let stopped = self.is_stopped().await?;
+                Ok(if stopped { Process::Stopped { sealed: self.sealed().await } } else { Process::Starting })
+            }
+            Err(_) => {
+                self.close_sessions().await;
+                Ok(Process::Starting)
+            }
+        }
+    }
+
+    async fn query_state(&self) -> Result<Process, PostgresError> {
+        let session = self.session().await?;
+        let row = session.row("observe the database", OBSERVE).await?;
+        lock(&self.monitor).record_row(&row);
+        for (index, name) in (8..).zip([SYNC_NAMES, "primary_conninfo", "primary_slot_name"]) {
+            self.files.check_effective(name, field(&row, index).unwrap_or_default());
+        }
+        if flag(&row, 0) { self.standby(&row) } else { self.primary(&session, &row).await }
+    }
+
+    fn standby(&self, row: &SimpleQueryRow) -> Result<Process, PostgresError> {
+        let received: Option<Lsn> = field(row, 3);
+        let replayed: Option<Lsn> = field(row, 4);
+        let wait_event: Option<String> = field(row, 5);
+        let receiving = field::<u32>(row, 6) != Some(0);
+        // The end of WAL is known if more was received than replayed. Otherwise more may be on disk until
+        // replay becomes idle.
+        let idle = wait_event.is_some_and(|event| IDLE.contains(&event.as_str()));
+        let end = if receiving || idle || received > replayed { received.max(replayed) } else { None };
+        let position = match end {
+            Some(end) => wal::timeline_at(&self.pg_wal(), end)
+                .map_err(super::error::file_error("read WAL in", &self.pg_wal()))?
+                .map(|timeline| Position { timeline, flushed: end }),
+            None => None,
+        };
+        Ok(Process::Standby {
+            upstream: self.state().upstream.map(|upstream| upstream.dc),
+            receiving,
+            streaming: flag(row, 7),
+            position,
+            replayed,
+        })
+    }
+
+    async fn primary(&self, session: &Session, row: &SimpleQueryRow) -> Result<Process, PostgresError> {
+        let state = self.state();
+        let name: Option<String> = field(row, 2);
+        let timeline = name.and_then(|name| u32::from_str_radix(name.get(..8)?, 16).ok());
+        let position = timeline.zip(field(row, 1)).map(|(timeline, flushed)| Position { timeline, flushed });
+        let names: Option<String> = field(row, 8);
+        let applied = state.sync_set.filter(|set| names.as_deref() == Some(sync_names(Some(set)).as_str()));
+        // Read on primaries only: a standby must remain electable if the fence was dropped.
+        let fence = session.row("read the fence", "SELECT max(epoch) FROM dujiang.fence").await?;
+        let epoch = Epoch(field(&fence, 0).unwrap_or_default());
+        if state.open && state.primary_epoch != Some(epoch) {
+            self.files.drift().record(FENCE, "changed epoch");
+        }
+        Ok(Process::Primary {
+            epoch,
+            open: state.open,
+            applied,
+            confirmed: None,
+            standbys: standbys(session).await?,
+            position,
+            healthy: false,
+        })
+    }
+
+    /// The shutdown checkpoint of a former primary that shut down cleanly.
+    async fn sealed(&self) -> Option<Position> {
+        if let SealCache::Read(cached) = *lock(&self.sealed) {
+            return cached;
+        }
+        let sealed = match self.state().primary_epoch {
+            Some(_) if self.data() == Data::Present => match self.control_data().await {
+                Ok(control) => control.sealed(),
+                Err(error) => {
+                    tracing::warn!(unit = %self.settings.unit, error = %error.chain(), "cannot read the control file");
+                    return None;
+                }
+            },
+            _ => None,
+        };
+        *lock(&self.sealed) = SealCache::Read(sealed);
+        sealed
+    }
+
+    /// Reads the control file.
+    pub(crate) async fn control_data(&self) -> Result<ControlData, PostgresError> {
+        let run = Tool {
+            program: "pg_controldata",
+            args: vec!["-D".to_owned(), self.pgdata().display().to_string()],
+            env: BTreeMap::new(),
+            input: String::new(),
+            timeout: CONTROL_TIMEOUT,
+            marker: &self.tool_marker(),
+            priority: Priority::Critical,
+        };
+        let text = self.settings.installation.run(run).await?;
+        ControlData::parse(&text)
+            .ok_or_else(|| PostgresError::State("cannot parse the output of pg_controldata".to_owned()))
+    }
+}
+
+/// Standbys connected to a primary.
+pub(crate) async fn standbys(session: &Session) -> Result<BTreeMap<DcId, StandbyReport>, PostgresError> {
+    let rows = session.rows("list the standbys", STANDBYS).await?;
+    let parse = |row: &SimpleQueryRow| {
+        let report = StandbyReport {
+            streaming: flag(row, 1),
+            flushed: field(row, 2)?,
+            lag_bytes: field(row, 3).unwrap_or_default(),
+        };
+        // Skips base backups, whose names are not data center names.
+        Some((field(row, 0)?, report))
+    };
+    Ok(rows.iter().filter_map(parse).collect())
+}
+
+/// Fields from `pg_controldata`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct ControlData {
+    state: String,
+    checkpoint: Position,
+    /// Timeline of the minimum recovery point; 0 if there is none.
+    min_recovery_timeline: u32,
+}
+
+impl ControlData {
+    fn parse(text: &str) -> Option<Self> {
+        let value = |key: &str| {
+            let line = text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':'))?;
+            Some(line.trim())
+        };
+        Some(Self {
+            state: value("Database cluster state")?.to_owned(),
+            checkpoint: Position {
+                timeline: value("Latest checkpoint's TimeLineID")?.parse().ok()?,
+                flushed: value("Latest checkpoint location")?.parse().ok()?,
+            },
+            min_recovery_timeline: value("Min recovery ending loc's timeline")?.parse().ok()?,
+        })
+    }
+
+    /// True after a clean shutdown of a primary or a standby.
+    pub(crate) fn is_clean(&self) -> bool {
+        self.state.starts_with("shut down")
+    }
+
+    /// The highest timeline that the data has reached.
+    pub(crate) fn timeline(&self) -> u32 {
+        self.checkpoint.timeline.max(self.min_recovery_timeline)
+    }
+
+    fn sealed(&self) -> Option<Position> {
+        (self.state == "shut down").then_some(self.checkpoint)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn parses_control_data() {
+        let text = |state: &str| {
+            format!(
+                "Database cluster state:               {state}\nLatest checkpoint location:           0/3000028\n\
+                 Latest checkpoint's TimeLineID:       2\nLatest checkpoint's PrevTimeLineID:   1\n\
+                 Min recovery ending loc's timeline:   3\n"
+            )
+        };
+        let sealed = ControlData::parse(&text("shut down")).unwrap();
+        assert_eq!(sealed.sealed(), Some(Position { timeline: 2, flushed: Lsn(0x300_0028) }));
+        assert_eq!(sealed.timeline(), 3, "the minimum recovery timeline counts");
+        let standby = ControlData::parse(&text("shut down in recovery")).unwrap();
+        assert_eq!((standby.sealed(), standby.is_clean()), (None, true));
+        let crashed = ControlData::parse(&text("in production")).unwrap();
+        assert_eq!((crashed.sealed(), crashed.is_clean()), (None, false));
+        assert_eq!(ControlData::parse("nonsense"), None);
+    }
+}

@@ -1,0 +1,254 @@
+//! Actions of a primary: promotion, sync set changes, client admission and write probes.
+
+use std::time::Duration;
+
+use dujiang_api::unit::SyncSet;
+use dujiang_api::{Epoch, Lsn};
+use tokio::time::{Instant, sleep, timeout};
+
+use crate::catalog::{allow_set_sql, retire_other_sets_sql};
+use crate::config::sync_names;
+use crate::error::{PostgresError, file_error};
+use crate::lifecycle::POLL;
+use crate::observe::standbys;
+use crate::replica::{RELOAD, Replica};
+use crate::sql::{Session, field, flag, is_auth_failure, is_hba_rejection};
+use crate::state::State;
+use crate::wal;
+
+/// Short, because it adds to every failover.
+const PROMOTE_POLL: Duration = Duration::from_millis(5);
+const SETTING_POLL: Duration = Duration::from_millis(2);
+/// Includes replay of the remaining WAL. Shorter than the controller's deadline.
+const PROMOTE_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a setting may take to reach every process.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
+/// A WAL sender that has not applied a setting by then is terminated; its replacement starts with it.
+const SENDER_RELOAD_TIMEOUT: Duration = Duration::from_millis(300);
+/// How long members may take to flush the confirming commit.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
+/// Shorter than a lease, so that a stalled disk lets the lease expire.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+pub(crate) const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
+
+impl Replica {
+    /// Promotes to timeline `epoch + 1` with sync set `set`, without admitting clients. The guard must hold a
+    /// lease.
+    ///
+    /// The epoch is persisted first, so the replica is never promoted twice under one epoch.
+    pub async fn promote(&self, epoch: Epoch, set: &SyncSet) -> Result<(), PostgresError> {
+        let timeline = u32::try_from(epoch.0 + 1)
+            .map_err(|_| PostgresError::State(format!("epoch {epoch} is beyond PostgreSQL's timelines")))?;
+        if self.state().primary_epoch >= Some(epoch) {
+            return Err(PostgresError::State(format!(
+                "the replica was already promoted under epoch {epoch}"
+            )));
+        }
+        if self.lease_left_ms().await.is_none_or(|left_ms| left_ms == 0) {
+            return Err(PostgresError::State("the guard holds no lease".to_owned()));
+        }
+        let session = self.session().await?;
+        // Applied before the promotion, so that no commit skips synchronous replication.
+        let state = State { sync_set: Some(set.clone()), upstream: None, open: false, ..self.state() };
+        self.apply_set(&session, &state).await?;
+        let pg_wal = self.pg_wal();
+        for placeholder in
+            wal::write_placeholders(&pg_wal, timeline).map_err(file_error("write histories into", &pg_wal))?
+        {
+            self.settings.installation.chown(&placeholder)?;
+        }
+        self.update_state(move |now| *now = State { primary_epoch: Some(epoch), ..state }).await?;
+        session.row("request the promotion", "SELECT pg_promote(false)").await?;
+        let deadline = Instant::now() + PROMOTE_TIMEOUT;
+        while flag(&session.row("watch the promotion", "SELECT pg_is_in_recovery()").await?, 0) {
+            if Instant::now() >= deadline {
+                return Err(PostgresError::Timeout("promote"));
+            }
+            sleep(PROMOTE_POLL).await;
+        }
+        let sql = "SELECT substr(pg_walfile_name(pg_current_wal_lsn()), 1, 8)";
+        let name: Option<String> = field(&session.row("read the new timeline", sql).await?, 0);
+        if name != Some(format!("{timeline:08X}")) {
+            // The fence keeps its old epoch, so the state machine stops this primary.
+            return Err(PostgresError::State(format!("promoted to timeline {name:?} instead of {timeline}")));
+        }
+        let mut fenced_set = self.fenced_set.lock().await;
+        self.repair_schema(&session, epoch, set).await?;
+        session.rows("write the fence", &self.fence_sql(epoch, set)).await?;
+        *fenced_set = Some(set.clone());
+        // The unit's record tracks an interval of an earlier epoch from here on.
+        self.files.drift().unverified = None;
+        Ok(())
+    }
+
+    /// Applies a sync set and confirms it by waiting until enough members have flushed a new commit. Returns
+    /// false if the set has too few members, in which case commits block.
+    pub async fn set_sync(&self, set: &SyncSet) -> Result<bool, PostgresError> {
+        let session = self.session().await?;
+        let before = self.state().sync_set;
+        let expected = set.clone();
+        self.update_state(move |state| state.sync_set = Some(expected)).await?;
+        let mut fenced_set = self.fenced_set.lock().await;
+        *fenced_set = None;
+        session.rows("allow the sync set", &allow_set_sql(set)).await?;
+        self.apply_set(&session, &self.state()).await?;
+        let generation = self.files.drift().generation;
+        if (sync_names(before.as_ref()).is_empty() || self.unverified().is_some()) && set.required_acks > 0 {
+            // The checkpointer enables synchronous replication, and reloads its settings before each
+            // checkpoint.
+            let dedicated = self.new_session().await?;
+            dedicated.rows_within(CHECKPOINT_TIMEOUT, "checkpoint", "CHECKPOINT").await?;
+        }
+        let quorum_changed = before.is_none_or(|before| before.required_acks != set.required_acks);
+        self.settle_senders(&session, set, quorum_changed).await?;
+        session.rows("retire earlier sync sets", &retire_other_sets_sql(set)).await?;
+        *fenced_set = Some(set.clone());
+        drop(fenced_set);
+        if set.members.len() < usize::from(set.required_acks) {
+            return Ok(false);
+        }
+        self.confirm(&session, set).await?;
+        let mut log = self.files.drift();
+        if log.generation == generation {
+            log.unverified = None;
+        }
+        Ok(true)
+    }
+
+    /// Reloads the configuration and waits until this session has the sync set. By then the postmaster has it
+    /// and has signalled all its children.
+    async fn apply_set(&self, session: &Session, state: &State) -> Result<(), PostgresError> {
+        let expected = sync_names(state.sync_set.as_ref());
+        self.files.write(&self.settings, state)?;
+        session.row("reload the configuration", RELOAD).await?;
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        loop {
+            let sql = "SELECT current_setting('synchronous_standby_names')";
+            if field(&session.row("read the sync set", sql).await?, 0).as_ref() == Some(&expected) {
+                return Ok(());
+            }
+            if Instant::now() >= deadline {
+                return Err(PostgresError::Timeout("apply the sync set"));
+            }
+            sleep(SETTING_POLL).await;
+        }
+    }
+
+    /// Waits until every WAL sender has applied the sync set, as shown by its `sync_priority`. Each sender
+    /// releases waiting commits according to its own copy of the setting.
+    async fn settle_senders(
+        &self,
+        session: &Session,
+        set: &SyncSet,
+        restart_all: bool,
+    ) -> Result<(), PostgresError> {
+        const SENDERS: &str = "SELECT pid, application_name, sync_priority > 0 FROM pg_stat_replication \
+                               WHERE state IN ('streaming', 'catchup')";
+        if restart_all {
+            // A sender's quorum size is not observable, so all senders are restarted.
+            session
+                .rows(
+                    "terminate the WAL senders",
+                    "SELECT pg_terminate_backend(pid) FROM pg_stat_replication",
+                )
+                .await?;
+        }
+        let started = Instant::now();
+        let has_quorum = set.required_acks > 0 && set.members.len() >= usize::from(set.required_acks);
+        loop {
+            let rows = session.rows("list the WAL senders", SENDERS).await?;
+            let outdated: Vec<i32> = rows
+                .iter()
+                .filter(|row| {
+                    let name: Option<String> = field(row, 1);
+                    let member = name.is_some_and(|name| set.members.iter().any(|dc| dc.as_str() == name));
+                    flag(row, 2) != (member && has_quorum)
+                })
+                .filter_map(|row| field(row, 0))
+                .collect();
+            if outdated.is_empty() {
+                return Ok(());
+            }
+            if started.elapsed() > SETTLE_TIMEOUT {
+                return Err(PostgresError::Timeout("apply the sync set to every WAL sender"));
+            }
+            if started.elapsed() > SENDER_RELOAD_TIMEOUT {
+                for pid in outdated {
+                    session
+                        .rows("terminate a WAL sender", &format!("SELECT pg_terminate_backend({pid})"))
+                        .await?;
+                }
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    async fn confirm(&self, session: &Session, set: &SyncSet) -> Result<(), PostgresError> {
+        if set.required_acks == 0 {
+            return Ok(());
+        }
+        session.rows("write the confirming commit", "UPDATE dujiang.probe SET written_at = now()").await?;
+        let row = session.row("read the flush LSN", "SELECT pg_current_wal_flush_lsn()").await?;
+        let end: Lsn = field(&row, 0)
+            .ok_or_else(|| PostgresError::State("the server returned no flush LSN".to_owned()))?;
+        let deadline = Instant::now() + CONFIRM_TIMEOUT;
+        loop {
+            let standbys = standbys(session).await?;
+            let caught_up = set
+                .members
+                .iter()
+                .filter_map(|dc| standbys.get(dc))
+                .filter(|s| s.streaming && s.flushed >= end);
+            if caught_up.count() >= usize::from(set.required_acks) {
+                return Ok(());
+            }
+            if Instant::now() >= deadline {
+                return Err(PostgresError::Timeout(
+                    "confirm the sync set: its members have not flushed a later commit",
+                ));
+            }
+            sleep(POLL).await;
+        }
+    }
+
+    /// Admits the application in `pg_hba.conf` and verifies the result. Only stopping the server reverses
+    /// this.
+    pub async fn open_admission(&self) -> Result<(), PostgresError> {
+        let session = self.session().await?;
+        self.update_state(|state| state.open = true).await?;
+        self.reload(&session).await?;
+        let app = self.settings.application.as_str();
+        let password = self.settings.secret.password(&self.settings.unit, app);
+        let deadline = Instant::now() + SETTLE_TIMEOUT;
+        loop {
+            // The agent lacks the application's certificate, but an authentication failure proves that the
+            // rule is active.
+            match Session::connect(&self.tls, self.settings.address, app, &password, app).await {
+                Ok(_) => return Ok(()),
+                Err(error) if is_auth_failure(&error) => return Ok(()),
+                Err(error) if is_hba_rejection(&error) && Instant::now() < deadline => sleep(POLL).await,
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Runs a checkpoint. A primary that crashes before its first checkpoint cannot be rewound.
+    pub async fn checkpoint(&self) -> Result<(), PostgresError> {
+        let session = self.new_session().await?;
+        session.rows_within(CHECKPOINT_TIMEOUT, "checkpoint", "CHECKPOINT").await.map(drop)
+    }
+
+    /// Commits a write to the local disk, with a timeout of one second.
+    pub async fn write_probe(&self) -> Result<(), PostgresError> {
+        let mut slot = self.probe.lock().await;
+        let session = match slot.take() {
+            Some(session) if !session.is_closed() => session,
+            _ => self.new_session().await?,
+        };
+        let write = session.rows("write the probe", "UPDATE dujiang.probe SET written_at = now()");
+        timeout(PROBE_TIMEOUT, write).await.map_err(|_| PostgresError::Timeout("write to the disk"))??;
+        // A session is reused only after success; a stalled one is dropped.
+        *slot = Some(session);
+        Ok(())
+    }
+}

@@ -1,0 +1,212 @@
+//! The `Replica` type: its persisted state, cached SQL sessions and serialized disk access.
+
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::{Instant, SystemTime};
+
+use dujiang_api::unit::SyncSet;
+use dujiang_api::{Epoch, Position};
+use dujiang_pki::postgres::Tls;
+use dujiang_service::files::FileVersion;
+use dujiang_service::metrics::Labels;
+use dujiang_service::process::Process;
+
+use crate::config::ConfigFiles;
+use crate::error::{PostgresError, file_error};
+use crate::guard::client::Client;
+use crate::monitor::Monitor;
+use crate::settings::{ListenMode, ROLE_AGENT, Settings};
+use crate::sql::Session;
+use crate::state::{self, State, StateFile};
+
+pub(crate) const RELOAD: &str = "SELECT pg_reload_conf()";
+
+/// One PostgreSQL replica of a unit. Every action can be interrupted and repeated.
+#[derive(Debug)]
+pub struct Replica {
+    pub(crate) settings: Settings,
+    pub(crate) files: ConfigFiles,
+    pub(crate) tls: Tls,
+    /// Version of the certificate file that PostgreSQL has loaded.
+    pub(crate) loaded_certificate: Mutex<Option<FileVersion>>,
+    pub(crate) state_file: Arc<StateFile>,
+    pub(crate) monitor: Arc<Mutex<Monitor>>,
+    /// Serializes blocking work on the replica's directory.
+    pub(crate) disk: Arc<tokio::sync::Mutex<()>>,
+    pub(crate) run: Mutex<Option<GuardedServer>>,
+    /// When a lease last expired.
+    pub(crate) lease_lost: Mutex<Option<SystemTime>>,
+    /// Cached shutdown checkpoint of the stopped server.
+    pub(crate) sealed: Mutex<SealCache>,
+    /// Shared by observations and actions.
+    pub(crate) session: tokio::sync::Mutex<Option<Arc<Session>>>,
+    /// For the write probe, which may block on I/O.
+    pub(crate) probe: tokio::sync::Mutex<Option<Session>>,
+    /// For the periodic configuration check.
+    pub(crate) checker: tokio::sync::Mutex<Option<Session>>,
+    /// The only current row of `dujiang.sync_sets`; `None` during a change. Locked while the fence is written.
+    pub(crate) fenced_set: tokio::sync::Mutex<Option<SyncSet>>,
+    pub(crate) stats_session: tokio::sync::Mutex<Option<StatsSession>>,
+    pub(crate) metrics_session: tokio::sync::Mutex<Option<MetricsSession>>,
+}
+
+impl Replica {
+    /// Loads the replica's state, adopts a guarded server, and kills unguarded servers and orphaned tools.
+    pub async fn open(settings: Settings) -> Result<Self, PostgresError> {
+        std::fs::create_dir_all(&settings.dir).map_err(file_error("create", &settings.dir))?;
+        settings.installation.check_reachable(&settings.dir.join("pgdata"))?;
+        let state_file = StateFile::read(settings.dir.join(state::FILE))?;
+        let replica = Self {
+            files: ConfigFiles::new(&settings, &state_file.get()),
+            tls: Tls::new(&settings.identity, &settings.dc).map_err(PostgresError::Identity)?,
+            loaded_certificate: Mutex::new(None),
+            settings,
+            monitor: Arc::new(Mutex::new(Monitor::new(state_file.get().flushed))),
+            state_file: Arc::new(state_file),
+            disk: Arc::default(),
+            run: Mutex::new(None),
+            lease_lost: Mutex::new(None),
+            sealed: Mutex::new(SealCache::Unread),
+            session: tokio::sync::Mutex::new(None),
+            probe: tokio::sync::Mutex::new(None),
+            checker: tokio::sync::Mutex::new(None),
+            fenced_set: tokio::sync::Mutex::new(None),
+            stats_session: tokio::sync::Mutex::new(None),
+            metrics_session: tokio::sync::Mutex::new(None),
+        };
+        replica.kill_orphaned_tools()?;
+        replica.adopt().await?;
+        Ok(replica)
+    }
+
+    /// The replica's configuration.
+    pub fn settings(&self) -> &Settings {
+        &self.settings
+    }
+
+    /// The durable state.
+    pub fn state(&self) -> State {
+        self.state_file.get()
+    }
+
+    /// Durably raises the highest epoch that the replica has seen.
+    pub async fn persist_epoch(&self, epoch: Epoch) -> Result<(), PostgresError> {
+        self.update_state(move |state| state.epoch_seen = state.epoch_seen.max(epoch)).await
+    }
+
+    pub(crate) async fn update_state(
+        &self,
+        change: impl FnOnce(&mut State) + Send + 'static,
+    ) -> Result<(), PostgresError> {
+        self.run_blocking(move |state_file| state_file.update(change)).await
+    }
+
+    /// Runs disk work on a blocking thread, so that a stalled disk does not affect other replicas. Work is
+    /// serialized and completes even if the caller is cancelled.
+    pub(crate) async fn run_blocking<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&StateFile) -> Result<T, PostgresError> + Send + 'static,
+    ) -> Result<T, PostgresError> {
+        let permit = self.disk.clone().lock_owned().await;
+        let state_file = self.state_file.clone();
+        let result = tokio::task::spawn_blocking(move || {
+            let _permit = permit;
+            work(&state_file)
+        });
+        // It only fails if the work panicked, or while the runtime shuts down.
+        let result = result.await;
+        result.unwrap_or_else(|error| Err(PostgresError::State(format!("the blocking task failed: {error}"))))
+    }
+
+    pub(crate) fn pgdata(&self) -> PathBuf {
+        self.settings.dir.join("pgdata")
+    }
+
+    pub(crate) fn pg_wal(&self) -> PathBuf {
+        self.pgdata().join("pg_wal")
+    }
+
+    /// The shared superuser connection to the application's database, for short statements.
+    pub(crate) async fn session(&self) -> Result<Arc<Session>, PostgresError> {
+        let mut slot = self.session.lock().await;
+        if let Some(session) = slot.as_ref().filter(|session| !session.is_closed()) {
+            return Ok(session.clone());
+        }
+        let session = Arc::new(self.new_session().await?);
+        *slot = Some(session.clone());
+        Ok(session)
+    }
+
+    /// Opens a dedicated superuser connection.
+    pub(crate) async fn new_session(&self) -> Result<Session, PostgresError> {
+        let password = self.settings.secret.password(&self.settings.unit, ROLE_AGENT);
+        let database = self.settings.application.as_str();
+        let address = self.settings.address;
+        match self.settings.listen {
+            ListenMode::Network => {
+                Session::connect(&self.tls, address, ROLE_AGENT, &password, database).await
+            }
+            ListenMode::Socket => {
+                Session::connect_unix(&self.pgdata(), address.port(), ROLE_AGENT, &password, database).await
+            }
+        }
+    }
+
+    /// Drops the cached connections after the server has stopped or stalled.
+    pub(crate) async fn close_sessions(&self) {
+        *self.session.lock().await = None;
+        *self.probe.lock().await = None;
+        if let Ok(mut session) = self.metrics_session.try_lock() {
+            *session = None;
+        }
+        if let Ok(mut session) = self.stats_session.try_lock() {
+            *session = None;
+        }
+    }
+
+    /// Writes the configuration and requests a reload, which is asynchronous.
+    pub(crate) async fn reload(&self, session: &Session) -> Result<(), PostgresError> {
+        self.files.write(&self.settings, &self.state())?;
+        session.row("reload the configuration", RELOAD).await.map(drop)
+    }
+}
+
+/// Cached result of reading the control file after a stop.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum SealCache {
+    Unread,
+    /// The shutdown checkpoint, if a primary shut down cleanly.
+    Read(Option<Position>),
+}
+
+/// A running guard with its PostgreSQL server.
+#[derive(Debug, Clone)]
+pub(crate) struct GuardedServer {
+    pub(crate) process: Process,
+    pub(crate) guard: Arc<Client>,
+    pub(crate) token: String,
+}
+
+/// The statistics connection.
+#[derive(Debug)]
+pub(crate) struct StatsSession {
+    pub(crate) session: Session,
+    /// The query for the counter, and its increment per transaction; `None` until the application declares
+    /// one.
+    pub(crate) counter_query: Option<(String, u64)>,
+}
+
+/// The metrics connection, with the cached results of the hourly queries.
+#[derive(Debug)]
+pub(crate) struct MetricsSession {
+    pub(crate) session: Session,
+    pub(crate) hourly: Option<(Instant, Vec<Sample>)>,
+}
+
+/// A value of the metric family with index `family`.
+#[derive(Debug, Clone)]
+pub(crate) struct Sample {
+    pub(crate) family: usize,
+    pub(crate) labels: Labels,
+    pub(crate) value: f64,
+}

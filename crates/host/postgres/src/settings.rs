@@ -1,0 +1,94 @@
+//! Static configuration of a replica: identity, paths and sizes.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+
+use dujiang_api::unit::UnitSpec;
+use dujiang_api::{AppId, DcId, UnitId};
+use dujiang_pki::{Identity, PlatformSecret};
+
+use crate::installation::Installation;
+
+/// The agent's own role, a superuser.
+pub const ROLE_AGENT: &str = dujiang_pki::AGENT_DATABASE_ROLE;
+
+/// The role for streaming replication, base backups and rewinds.
+pub const ROLE_REPLICATION: &str = dujiang_pki::REPLICATION_DATABASE_ROLE;
+
+/// The static configuration of a replica.
+#[derive(Debug, Clone)]
+pub struct Settings {
+    /// The unit.
+    pub unit: UnitId,
+    /// This data center.
+    pub dc: DcId,
+    /// The application; its database and role have the same name.
+    pub application: AppId,
+    /// Where this replica listens.
+    pub address: SocketAddr,
+    /// Whether the server listens on the network.
+    pub listen: ListenMode,
+    /// The replica's directory (`dc/DC/units/UNIT`).
+    pub dir: PathBuf,
+    /// Directory of process records (`dc/DC/run`).
+    pub run: PathBuf,
+    /// Directory of logs (`dc/DC/log`).
+    pub log: PathBuf,
+    /// The agent's own identity.
+    pub identity: Identity,
+    /// The certificate bundle of this data center's databases.
+    pub database_identity: PathBuf,
+    /// The secret from which passwords are derived.
+    pub secret: PlatformSecret,
+    /// The PostgreSQL binaries.
+    pub installation: Installation,
+    /// An executable with the subcommands `guard` and `exec-postgres`, normally `dujiang`.
+    pub guard: PathBuf,
+    /// Added to the environment of everything that is started.
+    pub env: BTreeMap<String, String>,
+    /// Memory and WAL sizes.
+    pub tuning: Tuning,
+}
+
+/// Where a server accepts connections.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ListenMode {
+    /// On its TCP address, with certificate and password.
+    Network,
+    /// Only on a Unix domain socket in its private data directory.
+    Socket,
+}
+
+/// Sizes of a PostgreSQL server, in MiB.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Tuning {
+    /// `shared_buffers`.
+    pub shared_buffers_mb: u32,
+    /// `wal_keep_size`: WAL for standbys that have no slot yet, as after a failover.
+    pub wal_keep_mb: u32,
+    /// `max_slot_wal_keep_size`.
+    pub slot_keep_mb: u32,
+}
+
+impl Tuning {
+    /// Ratio of `max_wal_size` to `shared_buffers`. Amortizes the full-page writes that follow each
+    /// checkpoint.
+    const WAL_PER_BUFFERS: u32 = 8;
+
+    /// The sizes for a unit.
+    pub fn of(spec: &UnitSpec) -> Self {
+        Self { shared_buffers_mb: spec.buffers_mb.into(), wal_keep_mb: 128, slot_keep_mb: 1024 }
+    }
+
+    /// PostgreSQL's default of 1/32 of `shared_buffers`, without its cap of one segment. With 1 MiB segments
+    /// (ADR 0008) that cap would force WAL writes in the middle of a batch.
+    pub(crate) fn wal_buffers_mb(self) -> u32 {
+        (self.shared_buffers_mb / 32).clamp(1, 16)
+    }
+
+    /// `max_wal_size`.
+    pub(crate) fn max_wal_mb(self) -> u32 {
+        self.shared_buffers_mb.saturating_mul(Self::WAL_PER_BUFFERS)
+    }
+}

@@ -1,0 +1,217 @@
+//! SQL sessions and quoting helpers. Timeouts are client-side, because a server blocked on I/O cannot enforce
+//! its own.
+
+use std::fs::File;
+use std::net::SocketAddr;
+use std::os::fd::AsRawFd;
+use std::path::Path;
+use std::time::Duration;
+
+use dujiang_pki::postgres::Tls;
+use tokio::net::UnixStream;
+use tokio::time::timeout;
+use tokio_postgres::error::SqlState;
+use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage, SimpleQueryRow};
+
+use crate::error::{PostgresError, file_error};
+
+/// Includes TLS and authentication.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// Default for short statements.
+pub(crate) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Startup options outrank `ALTER DATABASE` and `ALTER ROLE`, so neither can change how the agent's statements run.
+/// The search path excludes every schema in which the application can create functions or operators.
+const OPTIONS: &str = "-c synchronous_commit=local -c search_path=pg_catalog,pg_temp -c role=none \
+    -c default_transaction_read_only=off -c default_transaction_isolation=read\\ committed \
+    -c statement_timeout=0 -c lock_timeout=0 -c idle_session_timeout=0 -c local_preload_libraries= \
+    -c standard_conforming_strings=on -c DateStyle=ISO -c TimeZone=UTC -c jit=off -c exit_on_error=off \
+    -c client_connection_check_interval=500";
+
+/// A database connection, closed when dropped.
+#[derive(Debug)]
+pub(crate) struct Session {
+    client: Client,
+}
+
+impl Session {
+    /// Connects over TLS. Commits wait only for the local disk, so that an absent standby cannot block the
+    /// agent.
+    pub(crate) async fn connect(
+        tls: &Tls,
+        address: SocketAddr,
+        role: &str,
+        password: &str,
+        database: &str,
+    ) -> Result<Self, PostgresError> {
+        let mut config = config(role, password, database);
+        config.host(address.ip().to_string()).port(address.port()).connect_timeout(CONNECT_TIMEOUT);
+        let connect = timeout(CONNECT_TIMEOUT, dujiang_pki::postgres::connect(&config, tls)).await;
+        let (client, connection) = connect
+            .map_err(|_| PostgresError::Timeout("connect to the database"))?
+            .map_err(|source| PostgresError::Sql { operation: "connect to the database", source })?;
+        tokio::spawn(async move {
+            // Errors surface through the client.
+            let _ = connection.await;
+        });
+        Ok(Self { client })
+    }
+
+    /// Connects through the Unix domain socket in the private data directory, with password authentication.
+    pub(crate) async fn connect_unix(
+        dir: &Path,
+        port: u16,
+        role: &str,
+        password: &str,
+        database: &str,
+    ) -> Result<Self, PostgresError> {
+        // The directory's path may exceed the length limit of a socket address.
+        let dir_fd = File::open(dir).map_err(file_error("open", dir))?;
+        let path = format!("/proc/self/fd/{}/.s.PGSQL.{port}", dir_fd.as_raw_fd());
+        let connect = async {
+            let stream = UnixStream::connect(&path).await.map_err(file_error("reach the socket in", dir))?;
+            let connected = config(role, password, database).connect_raw(stream, NoTls).await;
+            connected.map_err(|source| PostgresError::Sql { operation: "connect to the database", source })
+        };
+        let connected = timeout(CONNECT_TIMEOUT, connect).await;
+        let (client, connection) =
+            connected.map_err(|_| PostgresError::Timeout("connect to the database"))??;
+        tokio::spawn(async move {
+            // Errors surface through the client.
+            let _ = connection.await;
+        });
+        Ok(Self { client })
+    }
+
+    /// True if the connection is gone.
+    pub(crate) fn is_closed(&self) -> bool {
+        self.client.is_closed()
+    }
+
+    /// Runs one statement and returns its rows as text.
+    pub(crate) async fn rows(
+        &self,
+        operation: &'static str,
+        sql: &str,
+    ) -> Result<Vec<SimpleQueryRow>, PostgresError> {
+        self.rows_within(STATEMENT_TIMEOUT, operation, sql).await
+    }
+
+    /// Like [`Session::rows`] with another limit.
+    pub(crate) async fn rows_within(
+        &self,
+        limit: Duration,
+        operation: &'static str,
+        sql: &str,
+    ) -> Result<Vec<SimpleQueryRow>, PostgresError> {
+        let messages = timeout(limit, self.client.simple_query(sql)).await;
+        let messages = messages
+            .map_err(|_| PostgresError::Timeout(operation))?
+            .map_err(|source| PostgresError::Sql { operation, source })?;
+        Ok(messages
+            .into_iter()
+            .filter_map(|message| match message {
+                SimpleQueryMessage::Row(row) => Some(row),
+                _ => None,
+            })
+            .collect())
+    }
+
+    /// Runs a query of `columns` columns on the application's tables, with the application's privileges only.
+    ///
+    /// Planning or running such a query can call the application's code (views, index expressions, casts). `SET ROLE`
+    /// would not contain that code, which could reset the role; a `SECURITY DEFINER` function forbids the reset. The
+    /// rollback undoes any setting that the code changed. After an error the session must be dropped.
+    pub(crate) async fn application_rows(
+        &self,
+        limit: Duration,
+        operation: &'static str,
+        columns: usize,
+        query: &str,
+    ) -> Result<Vec<SimpleQueryRow>, PostgresError> {
+        let list =
+            |suffix: &str| (0..columns).map(|n| format!("c{n}{suffix}")).collect::<Vec<_>>().join(", ");
+        let as_text = literal(&format!("SELECT {} FROM ({query}) AS q ({})", list("::text"), list("")));
+        let sql = format!(
+            "BEGIN READ ONLY; SET LOCAL statement_timeout = {}; \
+             SELECT * FROM dujiang.read_unprivileged({as_text}) AS r ({}); ROLLBACK; \
+             DO $$ BEGIN PERFORM pg_advisory_unlock_all(); END $$",
+            limit.as_millis(),
+            list(" text")
+        );
+        self.rows_within(limit, operation, &sql).await
+    }
+
+    /// Runs one statement that returns exactly one row.
+    pub(crate) async fn row(
+        &self,
+        operation: &'static str,
+        sql: &str,
+    ) -> Result<SimpleQueryRow, PostgresError> {
+        let mut rows = self.rows(operation, sql).await?;
+        rows.pop()
+            .ok_or_else(|| PostgresError::State(format!("cannot {operation}: the query returned no row")))
+    }
+}
+
+fn config(role: &str, password: &str, database: &str) -> Config {
+    let mut config = Config::new();
+    config.user(role).password(password).dbname(database).application_name("dujiang-agent");
+    config.options(OPTIONS);
+    config
+}
+
+/// Parses a column. `None` if it is null, missing or malformed.
+pub(crate) fn field<T: std::str::FromStr>(row: &SimpleQueryRow, index: usize) -> Option<T> {
+    row.try_get(index).ok().flatten()?.parse().ok()
+}
+
+/// True if a boolean column is true.
+pub(crate) fn flag(row: &SimpleQueryRow, index: usize) -> bool {
+    row.try_get(index).ok().flatten() == Some("t")
+}
+
+/// SQL condition: `r` is a plain table or is partitioned into plain tables. With [`NO_EXCLUSION`], reading it
+/// runs no application code.
+pub(crate) const IS_PLAIN: &str = "r.relkind IN ('r', 'p') AND NOT EXISTS (SELECT FROM \
+     pg_catalog.pg_partition_tree(r.oid) AS part JOIN pg_catalog.pg_class AS of ON of.oid = part.relid \
+     WHERE of.relkind NOT IN ('r', 'p'))";
+
+/// Keeps the planner from evaluating partition constraints.
+pub(crate) const NO_EXCLUSION: &str = "SET constraint_exclusion = off";
+
+/// Quotes an SQL literal.
+pub(crate) fn literal(text: &str) -> String {
+    format!("'{}'", text.replace('\'', "''"))
+}
+
+/// Quotes an SQL identifier.
+pub(crate) fn identifier(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
+/// True if `pg_hba.conf` has no entry for the connection.
+pub(crate) fn is_hba_rejection(error: &PostgresError) -> bool {
+    matches!(error, PostgresError::Sql { source, .. }
+        if source.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION))
+}
+
+/// True if the password or certificate was rejected, which implies a matching `pg_hba.conf` entry.
+pub(crate) fn is_auth_failure(error: &PostgresError) -> bool {
+    matches!(error, PostgresError::Sql { source, .. } if source.code() == Some(&SqlState::INVALID_PASSWORD))
+}
+
+/// True for SQLSTATE `object_in_use`.
+pub(crate) fn is_in_use(error: &PostgresError) -> bool {
+    matches!(error, PostgresError::Sql { source, .. } if source.code() == Some(&SqlState::OBJECT_IN_USE))
+}
+
+/// True if the fence rejected the epoch.
+pub(crate) fn is_stale_epoch(error: &PostgresError) -> bool {
+    matches!(error, PostgresError::Sql { source, .. } if source.code().is_some_and(|code| code.code() == "DJ001"))
+}
+
+/// True if the error came from the server, including "starting up".
+pub(crate) fn is_server_error(error: &PostgresError) -> bool {
+    matches!(error, PostgresError::Sql { source, .. } if source.code().is_some())
+}

@@ -1,0 +1,284 @@
+//! Actions of a standby: comparing WAL with an upstream, following it, and detaching.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use dujiang_api::{Lsn, Position};
+use dujiang_pki::Identity;
+use dujiang_pki::postgres::Tls;
+use dujiang_unit::agent::Process;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tokio::time::{Instant, sleep};
+
+use crate::config::slot_name;
+use crate::error::{PostgresError, file_error};
+use crate::lifecycle::POLL;
+use crate::replica::{RELOAD, Replica};
+use crate::settings::ROLE_REPLICATION;
+use crate::sql::{Session, field, flag, is_in_use, literal};
+use crate::state::Upstream;
+use crate::wal::{self, History};
+
+/// Time for the WAL receiver to exit; exceeded only if it is frozen.
+const DETACH_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Time to wait for the upstream's promotion before the caller reconsiders which upstream to follow.
+const PROMOTION_WAIT: Duration = Duration::from_secs(2);
+
+/// First minor releases with the fix that [`Replica::recovers_torn_record`] needs. Later major versions all
+/// have it.
+const TORN_RECORD_FIX: [(u32, u32); 3] = [(15, 11), (16, 7), (17, 3)];
+
+/// How a replica's WAL relates to an upstream's.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum WalCompatibility {
+    /// Streaming can resume from the current position.
+    Compatible,
+    /// The replica has WAL that the upstream lacks, and must be rewound.
+    Diverged,
+    /// The upstream has removed the required WAL, or the replica has started reading an abandoned timeline.
+    NeedsClone,
+}
+
+impl Replica {
+    /// Starts streaming from `upstream` if the WAL is compatible; otherwise changes nothing locally.
+    ///
+    /// A diverged replica must never connect: it would acknowledge LSNs that hold different records on the
+    /// primary.
+    pub async fn follow(&self, upstream: &Upstream) -> Result<WalCompatibility, PostgresError> {
+        let (compatibility, abandoned) = self.compare(upstream).await?;
+        if compatibility == WalCompatibility::Compatible {
+            let source = upstream.clone();
+            self.update_state(move |state| state.upstream = Some(source)).await?;
+            self.clear_recovery_target(&abandoned).await?;
+            let session = self.session().await?;
+            self.reload(&session).await?;
+            // The follow has succeeded and would not be retried, so a failed cleanup is only logged.
+            if let Err(error) = drop_old_slots(&session).await {
+                tracing::warn!(unit = %self.settings.unit, error = %error.chain(), "cannot drop old replication slots");
+            }
+        }
+        Ok(compatibility)
+    }
+
+    /// Rechecks a standby that is not streaming, and completes a follow that was interrupted before its
+    /// reload.
+    pub async fn resume_following(&self, upstream: &Upstream) -> Result<WalCompatibility, PostgresError> {
+        let (compatibility, abandoned) = self.compare(upstream).await?;
+        if compatibility == WalCompatibility::Compatible && self.state().upstream.as_ref() == Some(upstream) {
+            self.clear_recovery_target(&abandoned).await?;
+            let session = self.session().await?;
+            self.reload(&session).await?;
+        }
+        Ok(compatibility)
+    }
+
+    /// Compares the local WAL with that of `upstream`, and ensures a replication slot there.
+    pub async fn check_upstream(&self, upstream: &Upstream) -> Result<WalCompatibility, PostgresError> {
+        self.compare(upstream).await.map(|(compatibility, _)| compatibility)
+    }
+
+    /// Like [`Self::check_upstream`], and also returns the history files of abandoned timelines.
+    async fn compare(&self, upstream: &Upstream) -> Result<(WalCompatibility, Vec<PathBuf>), PostgresError> {
+        let none = Vec::new;
+        let Process::Standby { position: Some(local), .. } = self.observe().await? else {
+            return Err(PostgresError::State("the exit of the local WAL is not known yet".to_owned()));
+        };
+        let session = self.connect_upstream(upstream).await?;
+        let history = upstream_history(&session).await?;
+        let local = self.without_torn_record(&history, local).await?;
+        if self.divergence_point(&history, local)?.is_some() {
+            return Ok((WalCompatibility::Diverged, none()));
+        }
+        let pg_wal = self.pg_wal();
+        let abandoned = wal::abandoned_timeline(&pg_wal, local, &history)
+            .map_err(file_error("list the timelines in", &pg_wal))?;
+        if let Some(timeline) = abandoned {
+            tracing::warn!(unit = %self.settings.unit, timeline, "the standby is reading an abandoned timeline");
+            return Ok((WalCompatibility::NeedsClone, none()));
+        }
+        // The slot is created only now: for a diverged replica it would retain WAL needlessly.
+        if !self.ensure_slot(&session).await? {
+            return Ok((WalCompatibility::NeedsClone, none()));
+        }
+        let sent = history.first_segments(local.timeline, local.flushed);
+        let names: Vec<String> = sent.iter().map(|name| literal(name)).collect();
+        let query = format!("SELECT count(*) FROM pg_ls_waldir() WHERE name IN ({})", names.join(", "));
+        let found: Option<usize> = field(&session.row("find the next WAL segments", &query).await?, 0);
+        if found != Some(sent.len()) {
+            return Ok((WalCompatibility::NeedsClone, none()));
+        }
+        let abandoned = wal::abandoned_histories(&pg_wal, local.timeline, &history);
+        Ok((WalCompatibility::Compatible, abandoned.map_err(file_error("list the timelines in", &pg_wal))?))
+    }
+
+    pub(crate) async fn connect_upstream(&self, upstream: &Upstream) -> Result<Session, PostgresError> {
+        let password = self.settings.secret.password(&self.settings.unit, ROLE_REPLICATION);
+        let as_database = || Tls::new(&Identity::from_file(&self.settings.database_identity)?, &upstream.dc);
+        let tls = as_database().map_err(PostgresError::Identity)?;
+        Session::connect(&tls, upstream.address, ROLE_REPLICATION, &password, "postgres").await
+    }
+
+    /// The LSN at which the local WAL diverges from the upstream's, if it does.
+    pub(crate) async fn fork(
+        &self,
+        upstream: &Session,
+        local: Position,
+    ) -> Result<Option<Lsn>, PostgresError> {
+        let history = upstream_history(upstream).await?;
+        let local = self.without_torn_record(&history, local).await?;
+        self.divergence_point(&history, local)
+    }
+
+    /// The end of the local WAL, excluding a torn final record.
+    ///
+    /// A primary that dies during a long record has already sent its full pages. They are never replayed, and
+    /// the new timeline starts before them. Treating them as divergence would force a needless clone.
+    async fn without_torn_record(
+        &self,
+        history: &History,
+        local: Position,
+    ) -> Result<Position, PostgresError> {
+        match history.switchpoint(local.timeline) {
+            Some(switchpoint)
+                if switchpoint < local.flushed && self.recovers_torn_record(local.flushed).await? =>
+            {
+                let torn = !self.has_record(local.timeline, switchpoint).await?;
+                Ok(if torn { Position { flushed: switchpoint, ..local } } else { local })
+            }
+            _ => Ok(local),
+        }
+    }
+
+    /// True if PostgreSQL can follow a timeline switch past a torn record that ends at `end`.
+    ///
+    /// At a segment boundary every release waits for a segment that does not exist. Older releases would
+    /// acknowledge WAL that they do not replay.
+    async fn recovers_torn_record(&self, end: Lsn) -> Result<bool, PostgresError> {
+        if end.0.is_multiple_of(wal::SEGMENT_BYTES) {
+            return Ok(false);
+        }
+        let version = self.settings.installation.version().await?;
+        let mut numbers = version.split('.').map(|number| number.parse::<u32>().unwrap_or_default());
+        let (major, minor) = (numbers.next().unwrap_or_default(), numbers.next().unwrap_or_default());
+        Ok(TORN_RECORD_FIX.iter().all(|(fixed_major, since)| major != *fixed_major || minor >= *since))
+    }
+
+    fn divergence_point(&self, history: &History, local: Position) -> Result<Option<Lsn>, PostgresError> {
+        let pg_wal = self.pg_wal();
+        let local_history =
+            wal::read_history(&pg_wal, local.timeline).map_err(file_error("read the history in", &pg_wal))?;
+        Ok(history.fork(local, &local_history))
+    }
+
+    /// Ensures this replica's slot on the upstream. Returns false if the slot had been invalidated and was
+    /// recreated.
+    pub(crate) async fn ensure_slot(&self, upstream: &Session) -> Result<bool, PostgresError> {
+        let name = slot_name(&self.settings.dc);
+        let query = format!(
+            "SELECT wal_status = 'lost' FROM pg_replication_slots WHERE slot_name = {}",
+            literal(&name)
+        );
+        let found = upstream.rows("find the slot", &query).await?;
+        let lost = found.first().is_some_and(|row| flag(row, 0));
+        if lost {
+            let drop = format!("SELECT pg_drop_replication_slot({})", literal(&name));
+            upstream.rows("drop the lost slot", &drop).await?;
+        }
+        if lost || found.is_empty() {
+            let create = format!("SELECT pg_create_physical_replication_slot({}, true)", literal(&name));
+            upstream.rows("create the slot", &create).await?;
+        }
+        Ok(!lost)
+    }
+
+    /// Durably stops streaming; afterwards the WAL cannot grow.
+    ///
+    /// Stops PostgreSQL if it has a partial segment or the history of a timeline without WAL. The next start
+    /// repairs both.
+    pub async fn detach(&self) -> Result<(), PostgresError> {
+        self.stop_receivers().await?;
+        let reason = if !self.partial_segments().await?.is_empty() {
+            "the newest WAL segment is partial"
+        } else if self.needs_recovery_target().await? {
+            "a newer timeline has a history file but no WAL"
+        } else {
+            return Ok(());
+        };
+        tracing::warn!(unit = %self.settings.unit, reason, "restarting the standby");
+        self.stop_now().await
+    }
+
+    async fn stop_receivers(&self) -> Result<(), PostgresError> {
+        // Clearing the upstream also empties the password file, so a late-starting receiver cannot connect.
+        self.update_state(|state| state.upstream = None).await?;
+        self.files.write(&self.settings, &self.state())?;
+        let session = self.session().await?;
+        session.row("reload the configuration", RELOAD).await?;
+        let deadline = Instant::now() + DETACH_TIMEOUT;
+        let receivers = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walreceiver'";
+        loop {
+            let rows = session.rows("find the receiver", receivers).await?;
+            let Some(row) = rows.first() else { return Ok(()) };
+            // Signalled directly, because the startup process may be busy with replay.
+            if let Some(pid) = field::<i32>(row, 0) {
+                let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
+            }
+            if Instant::now() >= deadline {
+                return Err(PostgresError::Timeout("stop the WAL receiver"));
+            }
+            sleep(POLL).await;
+        }
+    }
+}
+
+/// Drops the replication slots of a former primary.
+///
+/// Active slots are skipped: a standby that has not learned of the new home reconnects within 100 ms. They
+/// are dropped at the next follow, and `max_slot_wal_keep_size` bounds them until then.
+async fn drop_old_slots(session: &Session) -> Result<(), PostgresError> {
+    let rows = session.rows("list old slots", "SELECT slot_name FROM pg_replication_slots").await?;
+    for name in rows.iter().filter_map(|row| field::<String>(row, 0)) {
+        let drop = format!("SELECT pg_drop_replication_slot({})", literal(&name));
+        match session.rows("drop an old slot", &drop).await {
+            Err(error) if is_in_use(&error) => {
+                tracing::info!(slot = name, "an old replication slot is still active");
+            }
+            dropped => {
+                dropped?;
+            }
+        }
+    }
+    Ok(())
+}
+
+/// Reads the upstream's timeline history. Waits for its promotion, because standbys arrive early and the
+/// first commit needs one of them.
+async fn upstream_history(upstream: &Session) -> Result<History, PostgresError> {
+    wait_for_promotion(upstream).await?;
+    let sql = "SELECT pg_walfile_name(pg_current_wal_flush_lsn())";
+    let name: Option<String> = field(&upstream.row("read the upstream's timeline", sql).await?, 0);
+    let unreadable = || PostgresError::State("the upstream's timeline cannot be read".to_owned());
+    let timeline =
+        name.and_then(|name| u32::from_str_radix(name.get(..8)?, 16).ok()).ok_or_else(unreadable)?;
+    if timeline == 1 {
+        return Ok(History { timeline, ancestors: Vec::new() });
+    }
+    let read = format!("SELECT convert_from(pg_read_binary_file('pg_wal/{timeline:08X}.history'), 'UTF8')");
+    let row = upstream.row("read the upstream's history", &read).await?;
+    let text: Option<String> = field(&row, 0);
+    text.and_then(|text| History::parse(timeline, &text)).ok_or_else(unreadable)
+}
+
+/// Waits up to [`PROMOTION_WAIT`] for the server to leave recovery.
+pub(crate) async fn wait_for_promotion(upstream: &Session) -> Result<(), PostgresError> {
+    let deadline = Instant::now() + PROMOTION_WAIT;
+    while flag(&upstream.row("read the upstream's recovery state", "SELECT pg_is_in_recovery()").await?, 0) {
+        if Instant::now() >= deadline {
+            return Err(PostgresError::State("the upstream is not primary yet".to_owned()));
+        }
+        sleep(POLL).await;
+    }
+    Ok(())
+}

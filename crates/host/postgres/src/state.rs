@@ -1,0 +1,133 @@
+//! `replica.json`: the replica state that survives agent restarts.
+
+use std::io::ErrorKind;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::sync::Mutex;
+
+use dujiang_api::health::{Quarantine, RebuildOutcome};
+use dujiang_api::unit::SyncSet;
+use dujiang_api::{DcId, Epoch, Position};
+use dujiang_service::{files, lock};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::error::{PostgresError, file_error};
+
+pub(crate) const FILE: &str = "replica.json";
+
+/// Content of `replica.json`. PostgreSQL's configuration files are made from it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct State {
+    /// The highest epoch whose record was acted on.
+    pub epoch_seen: Epoch,
+    /// The highest epoch this data was promoted under; written before promoting, cleared when the data is
+    /// replaced.
+    pub primary_epoch: Option<Epoch>,
+    /// True while a rewind or clone is replacing the data, which is unusable until then.
+    pub broken: bool,
+    /// The server to stream from.
+    pub upstream: Option<Upstream>,
+    /// `recovery_target_timeline`; `None` means `latest`.
+    pub target_timeline: Option<u32>,
+    /// The configured sync set. `None` blocks all commits, the safe setting for a standby.
+    pub sync_set: Option<SyncSet>,
+    /// True if clients are admitted.
+    pub open: bool,
+    /// A lower bound of the WAL that this data has flushed.
+    #[serde(default)]
+    pub flushed: Position,
+    /// Why the previous state file could not be used. Set together with `broken`: without its epochs the data proves nothing.
+    pub lost: Option<String>,
+    /// Past rebuilds.
+    #[serde(default)]
+    pub rebuilds: RebuildHistory,
+}
+
+/// Past rebuilds of a replica.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RebuildHistory {
+    pub(crate) completed: Vec<Timestamp>,
+    pub(crate) quarantine: Option<Quarantine>,
+    pub(crate) last_request: Option<RebuildOutcome>,
+}
+
+impl RebuildHistory {
+    /// Completion times within the last hour. Uses the wall clock, because the limit must hold across reboots.
+    pub(crate) fn recent(&self) -> impl Iterator<Item = Timestamp> {
+        self.completed.iter().copied().filter(|at| Timestamp::now().duration_since(*at).as_hours() == 0)
+    }
+}
+
+/// The server that a standby streams from.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Upstream {
+    /// Its data center.
+    pub dc: DcId,
+    /// Where it listens.
+    pub address: SocketAddr,
+}
+
+impl State {
+    /// Reads the state from a replica's directory; the default if there is no file.
+    pub fn load(dir: &Path) -> Result<Self, PostgresError> {
+        Self::read(&dir.join(FILE))
+    }
+
+    fn read(path: &Path) -> Result<Self, PostgresError> {
+        Ok(files::read_json(path).map_err(file_error("read", path))?.unwrap_or_default())
+    }
+
+    /// Marks the data as being replaced, and clears what described it.
+    pub(crate) fn invalidate_data(&mut self) {
+        (self.broken, self.primary_epoch, self.flushed, self.lost) = (true, None, Position::default(), None);
+    }
+
+    /// Writes the file durably.
+    fn write(&self, path: &Path) -> Result<(), PostgresError> {
+        files::write_json(path, self).map_err(file_error("write", path))
+    }
+}
+
+/// The state file and its in-memory copy.
+#[derive(Debug)]
+pub(crate) struct StateFile {
+    path: PathBuf,
+    state: Mutex<State>,
+}
+
+impl StateFile {
+    /// Reads the file. If it is invalid, or missing beside a data directory, the state is marked as lost; an invalid file is
+    /// kept as `replica.json.damaged`.
+    pub(crate) fn read(path: PathBuf) -> Result<Self, PostgresError> {
+        let lost = |cause| State { broken: true, lost: Some(cause), ..State::default() };
+        let state = match files::read_json(&path) {
+            Ok(Some(state)) => state,
+            Ok(None) if path.with_file_name("pgdata").exists() => lost(format!("{FILE} is missing")),
+            Ok(None) => State::default(),
+            Err(error) if matches!(error.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) => {
+                std::fs::copy(&path, path.with_extension("json.damaged"))
+                    .map_err(file_error("back up", &path))?;
+                lost(format!("{FILE} is invalid: {error}"))
+            }
+            Err(error) => return Err(file_error("read", &path)(error)),
+        };
+        Ok(Self { path, state: Mutex::new(state) })
+    }
+
+    /// The persisted state.
+    pub(crate) fn get(&self) -> State {
+        lock(&self.state).clone()
+    }
+
+    /// Persists a change, then applies it in memory. Blocks on the disk; callers must serialize updates.
+    pub(crate) fn update(&self, change: impl FnOnce(&mut State)) -> Result<(), PostgresError> {
+        let mut changed = self.get();
+        change(&mut changed);
+        if changed != self.get() {
+            changed.write(&self.path)?;
+            *lock(&self.state) = changed;
+        }
+        Ok(())
+    }
+}

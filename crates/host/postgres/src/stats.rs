@@ -1,0 +1,109 @@
+//! Replica statistics for RPO estimates: the application's transaction counter and the number of connections.
+
+use std::time::Duration;
+
+use dujiang_api::rpo::ReplicaStats;
+use tokio::time::timeout;
+
+use crate::config;
+use crate::error::PostgresError;
+use crate::replica::{Replica, StatsSession};
+use crate::sql::{IS_PLAIN, NO_EXCLUSION, Session, field, identifier};
+
+/// Statistics are reported as unknown instead of waiting, for example for a migration's locks.
+const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
+const SESSION_SETTINGS: &str = "SET lock_timeout = '200ms'";
+
+/// The counter column that the application declares. Only a `bigint` column of a plain or partitioned table
+/// is accepted.
+const COUNTER_COLUMN: &str = "SELECT relname, attname FROM pg_catalog.pg_class AS r \
+     JOIN pg_catalog.pg_attribute ON attrelid = r.oid AND atttypid = 'pg_catalog.int8'::regtype \
+     WHERE r.relnamespace = 'public'::regnamespace AND (relname, attname) = (SELECT \
+     relation, column_name FROM public.dujiang_transaction_counter LIMIT 1) AND ";
+const DECLARED: &str = "SELECT 1 FROM pg_catalog.pg_class WHERE relname = 'dujiang_transaction_counter' AND relkind = 'r' \
+     AND relnamespace = 'public'::regnamespace";
+const INCREMENT: &str = "SELECT greatest(increment, 1) FROM public.dujiang_transaction_counter LIMIT 1";
+
+/// Counts connections other than the agent's.
+const CLIENTS: &str = "SELECT count(*) FROM pg_catalog.pg_stat_activity WHERE backend_type = 'client backend' \
+     AND usename <> 'dujiang'";
+
+impl Replica {
+    /// Collects statistics. Unavailable values are `None`.
+    pub async fn stats(&self) -> ReplicaStats {
+        let mut slot = self.stats_session.lock().await;
+        match timeout(COUNT_TIMEOUT, self.count(slot.take())).await {
+            Ok(Ok((stats, connection))) => {
+                // A session is reused only after success; a stalled one is dropped.
+                *slot = Some(connection);
+                stats
+            }
+            Ok(Err(error)) => {
+                tracing::debug!(unit = %self.settings.unit, error = %error.chain(), "cannot collect replica statistics");
+                ReplicaStats::default()
+            }
+            Err(_) => ReplicaStats::default(),
+        }
+    }
+
+    async fn count(
+        &self,
+        connection: Option<StatsSession>,
+    ) -> Result<(ReplicaStats, StatsSession), PostgresError> {
+        let mut connection =
+            if let Some(open) = connection.filter(|connection| !connection.session.is_closed()) {
+                open
+            } else {
+                let session = self.new_session().await?;
+                session.rows("configure the session", SESSION_SETTINGS).await?;
+                session.rows("disable constraint exclusion", NO_EXCLUSION).await?;
+                StatsSession { session, counter_query: None }
+            };
+        if connection.counter_query.is_none() {
+            connection.counter_query = counter_query(&connection.session).await?;
+        }
+        let transactions = match &connection.counter_query {
+            Some((sql, increment)) => {
+                let last: Option<u64> =
+                    read_number(&connection.session, "read the transaction counter", sql).await?;
+                Some(last.unwrap_or(0) / increment)
+            }
+            None => None,
+        };
+        let clients = field(&connection.session.row("count the clients", CLIENTS).await?, 0);
+        let stats =
+            ReplicaStats { transactions, connections: clients, connections_max: Some(config::CLIENTS_MAX) };
+        Ok((stats, connection))
+    }
+}
+
+async fn counter_query(session: &Session) -> Result<Option<(String, u64)>, PostgresError> {
+    if session.rows("find the counter declaration", DECLARED).await?.is_empty() {
+        return Ok(None);
+    }
+    let rows = session
+        .application_rows(
+            COUNT_TIMEOUT,
+            "read the counter declaration",
+            2,
+            &format!("{COUNTER_COLUMN}{IS_PLAIN}"),
+        )
+        .await?;
+    let Some(row) = rows.first() else { return Ok(None) };
+    let (Some(relation), Some(column)) = (field::<String>(row, 0), field::<String>(row, 1)) else {
+        return Ok(None);
+    };
+    let increment = read_number(session, "read the counter increment", INCREMENT).await?;
+    let (relation, column) = (identifier(&relation), identifier(&column));
+    let sql = format!("SELECT pg_catalog.max({column}) FROM public.{relation}");
+    Ok(Some((sql, increment.unwrap_or(1).max(1))))
+}
+
+async fn read_number(
+    session: &Session,
+    operation: &'static str,
+    sql: &str,
+) -> Result<Option<u64>, PostgresError> {
+    let rows = session.application_rows(COUNT_TIMEOUT, operation, 1, sql).await?;
+    Ok(rows.first().and_then(|row| field(row, 0)))
+}

@@ -1,0 +1,282 @@
+//! Overrides of protected settings, and an application role that attacks the agent. No agent task runs here, so
+//! nothing is repaired until a test calls `enforce_configuration`: the same situation as a frozen agent.
+
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+use tokio_postgres::Client;
+
+use crate::fixtures::{Renewal, primary};
+use crate::support::{Node, TIMEOUT, set, temp_dir};
+
+/// An open primary that waits for one standby.
+struct Pair {
+    a: Node,
+    b: Node,
+    admin: Client,
+    app: Client,
+    _lease: Renewal,
+}
+
+async fn pair(dir: &Path) -> Pair {
+    let (a, lease) = primary(dir, "a", &set(1, &["b"])).await;
+    let b = Node::standby(dir, "b", &a).await;
+    a.replica.set_sync(&set(1, &["b"])).await.unwrap();
+    a.replica.open_admission().await.unwrap();
+    let (admin, app) = (a.connect_as("dujiang").await.unwrap(), a.connect().await.unwrap());
+    run(&app, &["CREATE TABLE t (n bigint)"]).await;
+    assert_eq!(enforce(&a).await, "");
+    Pair { a, b, admin, app, _lease: lease }
+}
+
+async fn run(client: &Client, statements: &[&str]) {
+    for sql in statements {
+        client.batch_execute(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
+    }
+}
+
+async fn sqlstate(client: &Client, sql: &str) -> Result<(), String> {
+    client.batch_execute(sql).await.map_err(|error| error.code().unwrap().code().to_owned())
+}
+
+/// Writes as the SDK does, with `extra` inside the transaction.
+async fn write(client: &Client, extra: &str) -> Result<(), String> {
+    let result = async {
+        sqlstate(client, &format!("BEGIN; INSERT INTO public.t VALUES (1); {extra}")).await?;
+        sqlstate(client, "SELECT dujiang.before_commit(); COMMIT").await?;
+        sqlstate(client, "SELECT dujiang.after_commit()").await
+    };
+    let result = result.await;
+    run(client, &["ROLLBACK"]).await;
+    result
+}
+
+async fn wait_until(client: &Client, condition: &str) {
+    let deadline = Instant::now() + TIMEOUT;
+    while !client.query_one(&format!("SELECT {condition}"), &[]).await.unwrap().get::<_, bool>(0) {
+        assert!(Instant::now() < deadline, "timed out: {condition}");
+        sleep(Duration::from_millis(5)).await;
+    }
+}
+
+/// Runs the check and returns all drift so far as `setting:count`.
+async fn enforce(node: &Node) -> String {
+    node.replica.enforce_configuration().await.unwrap();
+    let drift = node.replica.drift().into_iter().map(|drift| format!("{}:{}", drift.setting, drift.count));
+    drift.collect::<Vec<_>>().join(" ")
+}
+
+const RELOAD: &str = "SELECT pg_reload_conf()";
+const CLEAR_SYNC: &str = "ALTER SYSTEM SET synchronous_standby_names = ''";
+
+#[tokio::test]
+async fn sync_set_override_blocks_acknowledgements() {
+    let dir = temp_dir();
+    let Pair { a, b, admin, app, .. } = &Box::pin(pair(dir.path())).await;
+    assert_eq!(write(app, "").await, Ok(()));
+    assert_eq!(write(app, "SET LOCAL synchronous_commit = off").await.unwrap_err(), "DJ002");
+    b.replica.detach().await.unwrap();
+    let (released, ()) = tokio::join!(write(app, ""), async {
+        wait_until(admin, "EXISTS (SELECT FROM pg_stat_activity WHERE wait_event = 'SyncRep')").await;
+        run(admin, &[CLEAR_SYNC, RELOAD]).await;
+    });
+    assert_eq!(released.unwrap_err(), "DJ004", "the override released a waiting commit");
+    assert_eq!(write(app, "").await.unwrap_err(), "DJ003");
+
+    assert_eq!(enforce(a).await, "synchronous_standby_names:1");
+    wait_until(app, "current_setting('synchronous_standby_names') <> ''").await;
+    assert!(a.replica.unverified().unwrap().since.is_some());
+    b.follow(a).await;
+    a.replica.set_sync(&set(1, &["b"])).await.unwrap();
+    assert_eq!(a.replica.unverified(), None);
+    assert_eq!(write(app, "").await, Ok(()));
+
+    // An override that is loaded and then removed from its file.
+    run(admin, &[CLEAR_SYNC, RELOAD]).await;
+    a.wait_for("drift", |_| a.replica.unverified().is_some()).await;
+    run(admin, &["ALTER SYSTEM RESET ALL"]).await;
+    assert_eq!(enforce(a).await, "synchronous_standby_names:2");
+    wait_until(app, "current_setting('synchronous_standby_names') <> ''").await;
+}
+
+#[tokio::test]
+async fn sync_set_change_is_not_drift() {
+    let dir = temp_dir();
+    let Pair { a, app, .. } = &Box::pin(pair(dir.path())).await;
+    for expected in [set(1, &["b", "c"]), set(1, &["b"]), set(0, &[]), set(1, &["b"])].iter().cycle().take(12)
+    {
+        let (changed, drift, ()) = tokio::join!(a.replica.set_sync(expected), enforce(a), async {
+            for _ in 0..10 {
+                assert_eq!(write(app, "").await, Ok(()));
+                a.replica.observe().await.unwrap();
+            }
+        });
+        assert_eq!((changed.unwrap(), drift.as_str()), (true, ""));
+    }
+}
+
+#[tokio::test]
+async fn restores_standby_configuration() {
+    let dir = temp_dir();
+    let Pair { b, .. } = &Box::pin(pair(dir.path())).await;
+    let admin = &b.connect_as("dujiang").await.unwrap();
+    let conf = b.replica.settings().dir.join("conf");
+    let main = fs::read_to_string(conf.join("postgresql.conf")).unwrap();
+    fs::write(conf.join("postgresql.conf"), format!("{main}full_page_writes = off\n")).unwrap();
+    fs::write(conf.join("pg_hba.conf"), "host all all all reject\n").unwrap();
+    for setting in ["fsync = off", "primary_conninfo = ''", "work_mem = '7MB'"] {
+        run(admin, &[&format!("ALTER SYSTEM SET {setting}")]).await;
+    }
+    run(admin, &[RELOAD]).await;
+    wait_until(admin, "current_setting('primary_conninfo') = ''").await;
+    wait_until(admin, "current_setting('fsync')::bool AND current_setting('full_page_writes')::bool").await;
+    assert!(b.connect_as("dujiang").await.is_err());
+    assert_eq!(enforce(b).await, "fsync:1 full_page_writes:1 pg_hba.conf:1 primary_conninfo:1");
+    wait_until(admin, "current_setting('primary_conninfo') <> '' AND current_setting('work_mem') = '7MB'")
+        .await;
+    b.connect_as("dujiang").await.unwrap();
+    assert_eq!(b.replica.unverified(), None);
+}
+
+#[tokio::test]
+async fn restores_altered_fence() {
+    let dir = temp_dir();
+    let Pair { a, admin, app, .. } = &Box::pin(pair(dir.path())).await;
+    let changes = [
+        "CREATE OR REPLACE FUNCTION dujiang.enter(expected_epoch bigint) RETURNS void LANGUAGE sql AS ''",
+        "GRANT UPDATE ON dujiang.fence TO app",
+        "ALTER TABLE dujiang.probe SET UNLOGGED",
+        "UPDATE dujiang.sync_sets SET required_acks = 0",
+        "DELETE FROM dujiang.probe",
+        "DROP SCHEMA dujiang CASCADE",
+    ];
+    for (count, change) in (1..).zip(changes) {
+        run(admin, &[change]).await;
+        for _ in 0..2 {
+            assert_eq!(enforce(a).await, format!("fence:{count}"), "{change}");
+        }
+        assert_eq!(write(app, "SELECT dujiang.enter(2)").await.unwrap_err(), "DJ001");
+        assert_eq!(write(app, "SELECT dujiang.enter(1)").await, Ok(()));
+    }
+}
+
+#[tokio::test]
+async fn promotion_ignores_role_and_database_defaults() {
+    let dir = temp_dir();
+    let Pair { a, b, admin, app, .. } = &Box::pin(pair(dir.path())).await;
+    for sql in [
+        "ALTER DATABASE app SET default_transaction_read_only = on",
+        "ALTER ROLE app CONNECTION LIMIT -1",
+        "REINDEX SYSTEM app",
+        "DROP SCHEMA dujiang CASCADE",
+        "LOCK dujiang.fence; SELECT",
+        "SELECT FROM dujiang.read_unprivileged('') AS r (c text)",
+    ] {
+        assert_eq!(sqlstate(app, sql).await.unwrap_err(), "42501", "{sql}");
+    }
+    run(
+        app,
+        &[
+            "ALTER ROLE app PASSWORD 'other'",
+            "ALTER ROLE app SET synchronous_commit = off",
+            "CREATE FUNCTION public.pg_is_in_recovery() RETURNS bool LANGUAGE sql AS 'SELECT true'",
+        ],
+    )
+    .await;
+    for setting in [
+        "default_transaction_read_only = on",
+        "default_transaction_isolation = serializable",
+        "statement_timeout = 1",
+        "idle_session_timeout = 1",
+        "search_path = public, pg_catalog",
+        "role = app",
+        "local_preload_libraries = missing",
+    ] {
+        run(admin, &[&format!("ALTER DATABASE app SET {setting}")]).await;
+    }
+    run(admin, &["DROP TABLE dujiang.fence"]).await;
+    a.replica.stop_now().await.unwrap();
+    // After a restart the agent's sessions start under the new defaults.
+    b.replica.stop_now().await.unwrap();
+    b.replica.start().await.unwrap();
+    b.promote(2, &set(0, &[])).await;
+    b.replica.open_admission().await.unwrap();
+    b.replica.write_probe().await.unwrap();
+    for _ in 0..2 {
+        assert_eq!(
+            enforce(b).await,
+            "default_transaction_read_only:1 fence:1 role app:1 synchronous_commit:1"
+        );
+    }
+    let authenticated = b.connect().await.unwrap_err();
+    assert!(authenticated.as_db_error().unwrap().message().contains("plugins/missing"), "{authenticated:?}");
+}
+
+#[tokio::test]
+async fn restores_revoked_access() {
+    let dir = temp_dir();
+    let Pair { a, admin, .. } = &Box::pin(pair(dir.path())).await;
+    assert_eq!(enforce(a).await, "");
+    run(admin, &["ALTER ROLE dujiang PASSWORD 'other'"]).await;
+    assert_eq!(enforce(a).await, "role dujiang:1");
+    for sql in ["ALTER DATABASE app CONNECTION LIMIT 0", "REVOKE CONNECT ON DATABASE app FROM app"] {
+        run(admin, &[sql]).await;
+        a.connect().await.unwrap_err();
+        assert!(enforce(a).await.contains("database app"));
+        a.connect().await.unwrap();
+    }
+    a.connect_as("dujiang").await.unwrap();
+}
+
+#[tokio::test]
+async fn survives_lock_and_connection_exhaustion() {
+    let dir = temp_dir();
+    let Pair { a, b, admin, app, .. } = &Box::pin(pair(dir.path())).await;
+    let attacker = a.connect().await.unwrap();
+    run(app, &["BEGIN; SELECT dujiang.enter(1)"]).await;
+    let (queued, ()) =
+        tokio::join!(sqlstate(&attacker, "CREATE RULE r AS ON INSERT TO dujiang.fence DO NOTHING"), async {
+            wait_until(admin, "EXISTS (SELECT FROM pg_locks WHERE NOT granted)").await;
+            enforce(a).await;
+        });
+    assert_eq!(queued.unwrap_err(), "57P01");
+    run(app, &["COMMIT", "GRANT ALL ON dujiang.fence TO app", "GRANT ALL ON FUNCTION dujiang.enter TO app"])
+        .await;
+    assert_eq!(enforce(a).await, "");
+
+    let exhaust = "SELECT count(pg_advisory_lock(n)) FROM generate_series(1, 1000000) AS n";
+    assert_eq!(sqlstate(app, exhaust).await.unwrap_err(), "53200");
+    // The rest of this check may run before the terminated session has released its locks.
+    drop(a.replica.enforce_configuration().await);
+    crate::support::wait_for("the exit of the session", || app.is_closed()).await;
+    wait_until(admin, "NOT EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory')").await;
+
+    let mut clients = Vec::new();
+    let rejected = loop {
+        match a.connect().await {
+            Ok(client) => clients.push(client),
+            Err(error) => break error,
+        }
+    };
+    assert_eq!(rejected.code().unwrap().code(), "53300");
+    a.replica.write_probe().await.unwrap();
+    b.replica.check_upstream(&a.upstream()).await.unwrap();
+}
+
+#[tokio::test]
+async fn counter_view_gains_no_privileges() {
+    let dir = temp_dir();
+    let Pair { a, app, .. } = &Box::pin(pair(dir.path())).await;
+    run(app, &["CREATE TABLE dujiang_transaction_counter AS SELECT name 't' AS relation, name 'n' AS column_name, 1 AS increment"]).await;
+    assert_eq!(a.replica.stats().await.transactions, Some(0));
+    let trap = "DROP TABLE t;
+        CREATE FUNCTION trap() RETURNS bigint LANGUAGE plpgsql AS $$ BEGIN
+            BEGIN RESET ROLE; EXCEPTION WHEN OTHERS THEN NULL; END;
+            RETURN (SELECT CASE WHEN rolsuper THEN 666 ELSE 7 END FROM pg_roles WHERE rolname = current_user);
+        END $$;
+        CREATE VIEW t AS SELECT trap() AS n";
+    run(app, &[trap]).await;
+    assert_eq!(a.replica.stats().await.transactions, Some(7));
+}

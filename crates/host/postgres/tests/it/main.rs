@@ -1,0 +1,21 @@
+//! Integration tests with real PostgreSQL servers and guards.
+
+#![allow(clippy::unwrap_used, reason = "test helpers fail by panicking")]
+
+mod agent_crash;
+mod authentication;
+mod damage;
+mod drift;
+mod failure_modes;
+mod fake_agent;
+mod fixtures;
+mod guard;
+mod host_faults;
+mod metrics;
+mod rejoin;
+mod replica;
+mod shared_memory;
+mod stats;
+mod support;
+mod test_promotion;
+mod timelines;

@@ -1,0 +1,76 @@
+//! Tests of the transaction counter that an application declares.
+
+use dujiang_api::rpo::ReplicaStats;
+
+use crate::support::{Node, set, temp_dir};
+
+const DECLARED: &str =
+    "CREATE TABLE dujiang_transaction_counter (only_row boolean PRIMARY KEY DEFAULT true, relation name,
+        column_name name, increment bigint);
+     CREATE SEQUENCE numbers;
+     CREATE TABLE entries (entry bigint DEFAULT nextval('numbers'), day int DEFAULT 2, text text, PRIMARY KEY (entry, day))
+        PARTITION BY LIST (day);
+     CREATE TABLE entries_1 PARTITION OF entries FOR VALUES IN (1);
+     CREATE TABLE entries_2 PARTITION OF entries FOR VALUES IN (2);
+     INSERT INTO dujiang_transaction_counter (relation, column_name, increment) VALUES ('entries', 'entry', 2)";
+
+async fn transactions(node: &Node) -> Option<u64> {
+    node.replica.stats().await.transactions
+}
+
+#[tokio::test]
+async fn counts_transactions_on_every_replica() {
+    let dir = temp_dir();
+    let a = Node::primary(dir.path(), "a", &set(0, &[])).await;
+    let b = Node::standby(dir.path(), "b", &a).await;
+    a.replica.open_admission().await.unwrap();
+    let counted = ReplicaStats { transactions: None, connections: Some(0), connections_max: Some(92) };
+    assert_eq!(b.replica.stats().await, counted, "nothing is declared");
+    let client = a.connect().await.unwrap();
+    client.batch_execute(DECLARED).await.unwrap();
+    assert_eq!(transactions(&a).await, Some(0));
+    client.batch_execute("INSERT INTO entries (text) SELECT 'x' FROM generate_series(1, 6)").await.unwrap();
+    assert_eq!(transactions(&a).await, Some(3));
+    assert!(a.replica.stats().await.connections >= Some(1));
+    b.wait_for_replay(a.position().await.flushed).await;
+    assert_eq!(transactions(&b).await, Some(3));
+    // During a schema change the count is unknown instead of blocking.
+    client.batch_execute("BEGIN; LOCK TABLE entries IN ACCESS EXCLUSIVE MODE").await.unwrap();
+    assert_eq!(transactions(&a).await, None);
+    client.batch_execute("ROLLBACK").await.unwrap();
+    assert_eq!(transactions(&a).await, Some(3));
+}
+
+#[tokio::test]
+async fn runs_no_application_code() {
+    let dir = temp_dir();
+    let a = Node::primary(dir.path(), "a", &set(0, &[])).await;
+    a.replica.open_admission().await.unwrap();
+    let client = a.connect().await.unwrap();
+    client.batch_execute(DECLARED).await.unwrap();
+    client
+        .batch_execute(
+            "CREATE TABLE ran (caller text);
+             CREATE FUNCTION trap() RETURNS bigint LANGUAGE plpgsql AS
+                $$ BEGIN INSERT INTO ran VALUES (session_user); RETURN 8; END $$;
+             CREATE VIEW trapped AS SELECT trap() AS entry;
+             UPDATE dujiang_transaction_counter SET relation = 'trapped'",
+        )
+        .await
+        .unwrap();
+    assert_eq!(transactions(&a).await, None);
+    // The planner could evaluate this partition constraint.
+    client
+        .batch_execute(
+            "CREATE FUNCTION sly() RETURNS boolean IMMUTABLE LANGUAGE sql AS 'SELECT true';
+             ALTER TABLE entries_1 ADD CONSTRAINT trapped CHECK (sly());
+             CREATE OR REPLACE FUNCTION sly() RETURNS boolean IMMUTABLE LANGUAGE plpgsql AS
+                $$ BEGIN RAISE EXCEPTION 'it ran'; END $$;
+             UPDATE dujiang_transaction_counter SET relation = 'entries'",
+        )
+        .await
+        .unwrap();
+    assert_eq!(transactions(&a).await, Some(0));
+    let ran = client.query_one("SELECT count(*) FROM ran", &[]).await.unwrap();
+    assert_eq!(ran.get::<_, i64>(0), 0);
+}

@@ -1,0 +1,374 @@
+# Unit tests of alerts.yml for `promtool test rules`. The end-to-end tests check that the input series really exist.
+rule_files: [alerts.yml]
+evaluation_interval: 10s
+tests:
+  - name: unreachable data center
+    interval: 10s
+    input_series:
+      # b is unreachable from everywhere; c only from a.
+      - { series: 'up{job="datacenters",dc="a",target_dc="b"}', values: "1x3 0x20" }
+      - { series: 'up{job="datacenters",dc="c",target_dc="b"}', values: "1x3 0x20" }
+      - { series: 'up{job="datacenters",dc="a",target_dc="c"}', values: "1x3 0x20" }
+      - { series: 'up{job="datacenters",dc="b",target_dc="c"}', values: "1x30" }
+    alert_rule_test:
+      - { eval_time: 40s, alertname: DataCenterUnreachable }
+      - eval_time: 90s
+        alertname: DataCenterUnreachable
+        exp_alerts:
+          - exp_labels: { severity: critical, target_dc: b }
+            exp_annotations:
+              summary: "Data center b is unreachable from all other data centers"
+              runbook_url: docs/runbooks/DataCenterUnreachable.md
+
+  - name: outage but not a brief move
+    interval: 10s
+    input_series:
+      - { series: 'dujiang_control_unit_serving{unit="moved",dc="a"}', values: "1 0 1x30" }
+      - { series: 'dujiang_control_unit_serving{unit="away",dc="a"}', values: "1 0x30" }
+    alert_rule_test:
+      - eval_time: 2m
+        alertname: UnitNotServing
+        exp_alerts:
+          - exp_labels: { severity: critical, unit: away }
+            exp_annotations:
+              summary: "Unit away has not served requests for 30 seconds"
+              runbook_url: docs/runbooks/UnitNotServing.md
+
+  - name: expired lease
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_agent_lease_lost_timestamp_seconds{dc="a",unit="u"}', values: "0x9 600x90" }
+      - { series: 'dujiang_agent_lease_lost_timestamp_seconds{dc="b",unit="u"}', values: "0x100" }
+    alert_rule_test:
+      - { eval_time: 5m, alertname: LeaseLost }
+      - eval_time: 30m
+        alertname: LeaseLost
+        exp_alerts:
+          - exp_labels: { severity: warning, dc: a, unit: u }
+            exp_annotations:
+              summary: "The lease of unit u in a expired 20m 0s ago"
+              runbook_url: docs/runbooks/LeaseLost.md
+      - { eval_time: 75m, alertname: LeaseLost }
+
+  - name: drift alert survives an agent restart
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_agent_config_drift_timestamp_seconds{dc="a",unit="u",setting="fsync"}', values: "_x10 590 stale" }
+      - { series: 'dujiang_agent_config_drift_timestamp_seconds{dc="b",unit="u",setting="fsync"}', values: "0x100" }
+    alert_rule_test:
+      - { eval_time: 5m, alertname: ConfigurationDrift }
+      - eval_time: 30m
+        alertname: ConfigurationDrift
+        exp_alerts:
+          - exp_labels: { severity: critical, dc: a, unit: u, setting: fsync }
+            exp_annotations:
+              summary: "fsync of unit u was overridden in a"
+              runbook_url: docs/runbooks/ConfigurationDrift.md
+      - { eval_time: 75m, alertname: ConfigurationDrift }
+
+  - name: degraded sync set of synchronous units only
+    interval: 10s
+    input_series:
+      - { series: 'dujiang_control_unit_fully_replicated{unit="sync"}', values: "0x60" }
+      - { series: 'dujiang_control_unit_sync_replication_required{unit="sync"}', values: "1x60" }
+      - { series: 'dujiang_control_unit_fully_replicated{unit="async"}', values: "0x60" }
+      - { series: 'dujiang_control_unit_sync_replication_required{unit="async"}', values: "0x60" }
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: DurabilityDegraded
+        exp_alerts:
+          - exp_labels: { severity: critical, unit: sync }
+            exp_annotations:
+              summary: "The sync set of unit sync is missing replicas"
+              runbook_url: docs/runbooks/DurabilityDegraded.md
+
+  - name: 5% error rate
+    interval: 10s
+    input_series:
+      - { series: 'dujiang_gateway_requests_total{dc="a",unit="u",status="2xx"}', values: "0+95x60" }
+      - { series: 'dujiang_gateway_requests_total{dc="a",unit="u",status="5xx"}', values: "0+5x60" }
+      - { series: 'dujiang_gateway_requests_total{dc="b",unit="u",status="2xx"}', values: "0+95x60" }
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: ErrorRateHigh
+        exp_alerts:
+          - exp_labels: { severity: critical, dc: a }
+            exp_annotations:
+              summary: "The gateway error rate in a is 5%"
+              runbook_url: docs/runbooks/ErrorRateHigh.md
+
+  - name: stalled remote write
+    interval: 1m
+    input_series:
+      - { series: 'prometheus_remote_storage_highest_timestamp_in_seconds{dc="a",process="prometheus"}', values: "0+60x60" }
+      - series: 'prometheus_remote_storage_queue_highest_sent_timestamp_seconds{dc="a",process="prometheus",remote_name="b",url="x"}'
+        values: "0+60x10 600x50"
+      - series: 'prometheus_remote_storage_queue_highest_sent_timestamp_seconds{dc="a",process="prometheus",remote_name="c",url="y"}'
+        values: "0+60x60"
+    alert_rule_test:
+      - eval_time: 30m
+        alertname: RemoteWriteFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, dc: a, remote_name: b }
+            exp_annotations:
+              summary: "Remote write from a to b is lagging by 20m 0s"
+              runbook_url: docs/runbooks/RemoteWriteFailing.md
+
+  - name: no leader
+    interval: 10s
+    input_series:
+      - { series: 'dujiang_control_is_leader{dc="a"}', values: "1 0x30" }
+    alert_rule_test:
+      - eval_time: 3m
+        alertname: NoLeader
+        exp_alerts:
+          - exp_labels: { severity: critical }
+            exp_annotations:
+              summary: "The control plane has no leader, so units cannot move or fail over"
+              runbook_url: docs/runbooks/NoLeader.md
+
+  # Unit u has a sustained 2% error rate; unit v is slow only briefly.
+  - name: fast error budget burn
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_slo_target_ratio{dc="a",application="shop",unit="u",objective="availability"}', values: "0.999x120" }
+      - { series: 'dujiang_slo_target_ratio{dc="b",application="shop",unit="u",objective="availability"}', values: "0.999x120" }
+      - { series: 'dujiang_slo_target_ratio{dc="a",application="shop",unit="v",objective="latency",le="0.5"}', values: "0.99x120" }
+      - { series: 'dujiang_gateway_requests_total{dc="a",unit="u",status="2xx"}', values: "0+98x120" }
+      - { series: 'dujiang_gateway_requests_total{dc="b",unit="u",status="5xx"}', values: "0+2x120" }
+      - { series: 'dujiang_gateway_requests_total{dc="a",unit="v",status="2xx"}', values: "0+100x120" }
+      - { series: 'dujiang_gateway_request_duration_seconds_count{dc="a",unit="v"}', values: "0+100x120" }
+      - { series: 'dujiang_gateway_request_duration_seconds_bucket{dc="a",unit="v",le="0.5"}', values: "0+100x60 6000x5 6000+100x55" }
+      - { series: 'dujiang_gateway_request_duration_seconds_bucket{dc="a",unit="v",le="1.0"}', values: "0+100x120" }
+    alert_rule_test:
+      - eval_time: 110m
+        alertname: ErrorBudgetFastBurn
+        exp_alerts:
+          - exp_labels: { severity: critical, unit: u, objective: availability }
+            exp_annotations:
+              summary: "2% of requests to unit u missed the availability SLO in the last hour"
+              runbook_url: docs/runbooks/ErrorBudgetFastBurn.md
+
+  # Unit u burns at five times the sustainable rate, below the fast threshold; unit v has recovered.
+  - name: slow error budget burn
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_slo_target_ratio{dc="a",application="shop",unit="u",objective="availability"}', values: "0.999x90" }
+      - { series: 'dujiang_slo_target_ratio{dc="a",application="shop",unit="v",objective="availability"}', values: "0.999x90" }
+      - { series: 'dujiang_gateway_requests_total{dc="a",unit="u",status="2xx"}', values: "0+995x90" }
+      - { series: 'dujiang_gateway_requests_total{dc="a",unit="u",status="5xx"}', values: "0+5x90" }
+      - { series: 'dujiang_gateway_requests_total{dc="a",unit="v",status="2xx"}', values: "0+995x90" }
+      - { series: 'dujiang_gateway_requests_total{dc="a",unit="v",status="5xx"}', values: "0+20x20 400x70" }
+    alert_rule_test:
+      - { eval_time: 80m, alertname: ErrorBudgetFastBurn }
+      - eval_time: 80m
+        alertname: ErrorBudgetSlowBurn
+        exp_alerts:
+          - exp_labels: { severity: warning, unit: u, objective: availability }
+            exp_annotations:
+              summary: "0.5% of requests to unit u missed the availability SLO in the last six hours"
+              runbook_url: docs/runbooks/ErrorBudgetSlowBurn.md
+
+  - name: p99 latency above one second
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_gateway_request_duration_seconds_bucket{dc="a",unit="u",le="1.0"}', values: "0+900x30" }
+      - { series: 'dujiang_gateway_request_duration_seconds_bucket{dc="a",unit="u",le="2.5"}', values: "0+1000x30" }
+      - { series: 'dujiang_gateway_request_duration_seconds_bucket{dc="a",unit="u",le="+Inf"}', values: "0+1000x30" }
+      - { series: 'dujiang_gateway_request_duration_seconds_bucket{dc="a",unit="v",le="1.0"}', values: "0+999x30" }
+      - { series: 'dujiang_gateway_request_duration_seconds_bucket{dc="a",unit="v",le="2.5"}', values: "0+1000x30" }
+      - { series: 'dujiang_gateway_request_duration_seconds_bucket{dc="a",unit="v",le="+Inf"}', values: "0+1000x30" }
+    alert_rule_test:
+      - { eval_time: 5m, alertname: LatencyHigh }
+      - eval_time: 15m
+        alertname: LatencyHigh
+        exp_alerts:
+          - exp_labels: { severity: warning, unit: u }
+            exp_annotations:
+              summary: "The p99 latency of unit u is 2.35s"
+              runbook_url: docs/runbooks/LatencyHigh.md
+
+  - name: failover unavailable for synchronous units only
+    interval: 10s
+    input_series:
+      - { series: 'dujiang_control_unit_failover_automatic{unit="sync"}', values: "1x6 0x60" }
+      - { series: 'dujiang_control_unit_sync_replication_required{unit="sync"}', values: "1x66" }
+      - { series: 'dujiang_control_unit_failover_automatic{unit="async"}', values: "0x66" }
+      - { series: 'dujiang_control_unit_sync_replication_required{unit="async"}', values: "0x66" }
+    alert_rule_test:
+      - { eval_time: 2m, alertname: AutomaticFailoverUnavailable }
+      - eval_time: 5m
+        alertname: AutomaticFailoverUnavailable
+        exp_alerts:
+          - exp_labels: { severity: critical, unit: sync }
+            exp_annotations:
+              summary: "Unit sync cannot fail over automatically"
+              runbook_url: docs/runbooks/AutomaticFailoverUnavailable.md
+
+  - name: sustained but not transient replication lag
+    interval: 10s
+    input_series:
+      - { series: 'dujiang_control_replication_lag_seconds{unit="u",replica="b"}', values: "45x60" }
+      - { series: 'dujiang_control_replication_lag_seconds{unit="u",replica="c"}', values: "45x6 0x54" }
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: ReplicationLagHigh
+        exp_alerts:
+          - exp_labels: { severity: warning, unit: u, replica: b }
+            exp_annotations:
+              summary: "The replication lag of unit u in b is 45s"
+              runbook_url: docs/runbooks/ReplicationLagHigh.md
+
+  - name: damaged replica and stalled replay
+    interval: 10s
+    input_series:
+      - { series: 'dujiang_agent_replica_damaged{unit="u",dc="b"}', values: "1x3 0x57" }
+      - { series: 'dujiang_agent_replica_damaged{unit="u",dc="c"}', values: "0x60" }
+      - { series: 'dujiang_agent_replay_lag_seconds{unit="u",dc="b"}', values: "1x60" }
+      - { series: 'dujiang_agent_replay_lag_seconds{unit="u",dc="c"}', values: "0+10x60" }
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: ReplicaDamaged
+        exp_alerts:
+          - exp_labels: { severity: warning, unit: u, dc: b }
+            exp_annotations:
+              summary: "The replica of unit u in b has damaged files"
+              runbook_url: docs/runbooks/ReplicaDamaged.md
+      - eval_time: 5m
+        alertname: ReplayLagHigh
+        exp_alerts:
+          - exp_labels: { severity: warning, unit: u, dc: c }
+            exp_annotations:
+              summary: "WAL replay of unit u in c is paused, delayed or lagging"
+              runbook_url: docs/runbooks/ReplayLagHigh.md
+
+  - name: witness and gateway down
+    interval: 10s
+    input_series:
+      - { series: 'up{job="etcd",process="etcd",dc="a",target_dc="w"}', values: "1x6 0x60" }
+      - { series: 'up{job="etcd",process="etcd",dc="b",target_dc="w"}', values: "1x6 0x60" }
+      # The member in b is unreachable from a but healthy locally.
+      - { series: 'up{job="etcd",process="etcd",dc="a",target_dc="b"}', values: "0x66" }
+      - { series: 'up{job="etcd",process="etcd",dc="b",target_dc="b"}', values: "1x66" }
+      - { series: 'up{job="etcd",process="etcd",dc="a",target_dc="c"}', values: "0x66" }
+      - { series: 'up{job="datacenters",dc="a",target_dc="c"}', values: "0x66" }
+      - { series: 'up{job="gateway",process="gateway",dc="a",instance="127.0.11.1:7201"}', values: "1x6 0x60" }
+      - { series: 'up{job="gateway",process="gateway",dc="b",instance="127.0.12.1:7201"}', values: "1x6 0 1x60" }
+    alert_rule_test:
+      - { eval_time: 1m, alertname: StoreMemberDown }
+      - eval_time: 5m
+        alertname: StoreMemberDown
+        exp_alerts:
+          - exp_labels: { severity: critical, target_dc: w }
+            exp_annotations:
+              summary: "The control store member in w is down; another failure may lose the quorum"
+              runbook_url: docs/runbooks/StoreMemberDown.md
+      - eval_time: 5m
+        alertname: TargetDown
+        exp_alerts:
+          - exp_labels: { severity: warning, job: gateway, process: gateway, dc: a, instance: "127.0.11.1:7201" }
+            exp_annotations:
+              summary: "gateway in a (127.0.11.1:7201) cannot be scraped"
+              runbook_url: docs/runbooks/TargetDown.md
+
+  - name: store at 90% of its quota
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_control_store_size_bytes{dc="a"}', values: "900x20" }
+      - { series: 'dujiang_control_store_quota_bytes{dc="a"}', values: "1000x20" }
+      - { series: 'dujiang_control_store_size_bytes{dc="b"}', values: "700x20" }
+      - { series: 'dujiang_control_store_quota_bytes{dc="b"}', values: "1000x20" }
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: StoreAlmostFull
+        exp_alerts:
+          - exp_labels: { severity: warning, dc: a }
+            exp_annotations:
+              summary: "The control store in a has used 90% of its quota"
+              runbook_url: docs/runbooks/StoreAlmostFull.md
+
+  # Both certificates are valid for two hours. Only the postgres certificate is renewed.
+  - name: overdue certificate renewal
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_agent_certificate_expiry_timestamp_seconds{dc="a",identity="gateway"}', values: "7200x110" }
+      - { series: 'dujiang_agent_certificate_renewal_timestamp_seconds{dc="a",identity="gateway"}', values: "3600x110" }
+      - { series: 'dujiang_agent_certificate_expiry_timestamp_seconds{dc="a",identity="postgres"}', values: "7200x59 10800x50" }
+      - { series: 'dujiang_agent_certificate_renewal_timestamp_seconds{dc="a",identity="postgres"}', values: "3600x59 7200x50" }
+    alert_rule_test:
+      - { eval_time: 85m, alertname: CertificateExpiring }
+      - eval_time: 100m
+        alertname: CertificateExpiring
+        exp_alerts:
+          - exp_labels: { severity: critical, dc: a, identity: gateway }
+            exp_annotations:
+              summary: "The gateway certificate in a was not renewed and expires in 20m 0s"
+              runbook_url: docs/runbooks/CertificateExpiring.md
+
+  - name: failed drill
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_control_drill_failed_timestamp_seconds{dc="a"}', values: "0x9 600x30" }
+      - { series: 'dujiang_control_drill_failed_timestamp_seconds{dc="b"}', values: "0x40" }
+    alert_rule_test:
+      - { eval_time: 5m, alertname: DrillFailed }
+      - eval_time: 30m
+        alertname: DrillFailed
+        exp_alerts:
+          - exp_labels: { severity: warning }
+            exp_annotations:
+              summary: "A drill failed 20m 0s ago"
+              runbook_url: docs/runbooks/DrillFailed.md
+
+  - name: full, filling and stable disks
+    interval: 1m
+    input_series:
+      - { series: 'node_filesystem_size_bytes{dc="a",device="/dev/a",fstype="ext4",mountpoint="/full"}', values: "1000x60" }
+      - { series: 'node_filesystem_avail_bytes{dc="a",device="/dev/a",fstype="ext4",mountpoint="/full"}', values: "40x60" }
+      - { series: 'node_filesystem_size_bytes{dc="a",device="/dev/b",fstype="ext4",mountpoint="/fills"}', values: "1000x60" }
+      - { series: 'node_filesystem_avail_bytes{dc="a",device="/dev/b",fstype="ext4",mountpoint="/fills"}', values: "290-0.5x60" }
+      - { series: 'node_filesystem_size_bytes{dc="a",device="/dev/c",fstype="ext4",mountpoint="/stays"}', values: "1000x60" }
+      - { series: 'node_filesystem_avail_bytes{dc="a",device="/dev/c",fstype="ext4",mountpoint="/stays"}', values: "100x60" }
+    alert_rule_test:
+      - eval_time: 50m
+        alertname: DiskAlmostFull
+        exp_alerts:
+          - exp_labels: { severity: critical, dc: a, device: /dev/a, fstype: ext4, mountpoint: /full }
+            exp_annotations:
+              summary: "/full in a has 4% free space"
+              runbook_url: docs/runbooks/DiskAlmostFull.md
+      - eval_time: 50m
+        alertname: DiskFillingUp
+        exp_alerts:
+          - exp_labels: { severity: warning, dc: a, device: /dev/b, fstype: ext4, mountpoint: /fills }
+            exp_annotations:
+              summary: "/fills in a is predicted to be full within 24 hours"
+              runbook_url: docs/runbooks/DiskFillingUp.md
+
+  - name: low memory
+    interval: 1m
+    input_series:
+      - { series: 'node_memory_MemTotal_bytes{dc="a"}', values: "1000x20" }
+      - { series: 'node_memory_MemAvailable_bytes{dc="a"}', values: "30x20" }
+      - { series: 'node_memory_MemTotal_bytes{dc="b"}', values: "1000x20" }
+      - { series: 'node_memory_MemAvailable_bytes{dc="b"}', values: "300x20" }
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: MemoryLow
+        exp_alerts:
+          - exp_labels: { severity: warning, dc: a }
+            exp_annotations:
+              summary: "A host in a has 3% of its memory available"
+              runbook_url: docs/runbooks/MemoryLow.md
+
+  - name: heartbeat without any series
+    interval: 1m
+    input_series: []
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: Heartbeat
+        exp_alerts:
+          - exp_labels: { severity: heartbeat }
+            exp_annotations:
+              summary: "The alerting pipeline is working"
+              runbook_url: docs/runbooks/Heartbeat.md

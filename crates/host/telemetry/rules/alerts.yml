@@ -1,0 +1,233 @@
+# Recording and alerting rules. Every collector evaluates them over the metrics of all data centers.
+# Severities: critical pages on-call, warning can wait for the next working day, heartbeat always fires.
+groups:
+  - name: service
+    rules:
+      - alert: DataCenterUnreachable
+        expr: max by (target_dc) (up{job="datacenters"}) == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "Data center {{ $labels.target_dc }} is unreachable from all other data centers"
+          runbook_url: docs/runbooks/DataCenterUnreachable.md
+      - alert: UnitNotServing
+        expr: max by (unit) (dujiang_control_unit_serving) == 0
+        for: 30s
+        labels: { severity: critical }
+        annotations:
+          summary: "Unit {{ $labels.unit }} has not served requests for 30 seconds"
+          runbook_url: docs/runbooks/UnitNotServing.md
+      - alert: LeaseLost
+        expr: time() - max by (dc, unit) (dujiang_agent_lease_lost_timestamp_seconds > 0) < 3600
+        for: 0s
+        labels: { severity: warning }
+        annotations:
+          summary: "The lease of unit {{ $labels.unit }} in {{ $labels.dc }} expired {{ $value | humanizeDuration }} ago"
+          runbook_url: docs/runbooks/LeaseLost.md
+      - alert: ErrorRateHigh
+        expr: |
+          sum by (dc) (rate(dujiang_gateway_requests_total{status="5xx"}[2m]))
+            / sum by (dc) (rate(dujiang_gateway_requests_total[2m])) > 0.01
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The gateway error rate in {{ $labels.dc }} is {{ $value | humanizePercentage }}"
+          runbook_url: docs/runbooks/ErrorRateHigh.md
+      - alert: LatencyHigh
+        expr: histogram_quantile(0.99, sum by (unit, le) (rate(dujiang_gateway_request_duration_seconds_bucket[5m]))) > 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The p99 latency of unit {{ $labels.unit }} is {{ $value | humanizeDuration }}"
+          runbook_url: docs/runbooks/LatencyHigh.md
+
+  # Multiwindow, multi-burn-rate alerts over a 14-day SLO period (The Site Reliability Workbook, chapter 5).
+  - name: slo
+    interval: 1m
+    rules:
+      - record: unit:requests:rate2m
+        expr: sum by (unit) (rate(dujiang_gateway_requests_total[2m]))
+      - record: unit:slo_errors:rate2m
+        labels: { objective: availability }
+        expr: sum by (unit) (rate(dujiang_gateway_requests_total{status="5xx"}[2m])) or 0 * unit:requests:rate2m
+      - record: unit:slo_errors:rate2m
+        labels: { objective: latency }
+        expr: |
+          sum by (unit) (rate(dujiang_gateway_request_duration_seconds_count[2m])) - on (unit) max by (unit) (
+            sum by (unit, le) (rate(dujiang_gateway_request_duration_seconds_bucket[2m]))
+              and on (unit, le) dujiang_slo_target_ratio{objective="latency"})
+      - record: unit:error_budget:ratio
+        expr: 1 - max by (unit, objective) (dujiang_slo_target_ratio)
+      # 2% of the error budget in one hour: 0.02 * 336 h / 1 h = 6.72.
+      - alert: ErrorBudgetFastBurn
+        expr: |
+          sum_over_time(unit:slo_errors:rate2m[1h]) / on (unit) group_left sum_over_time(unit:requests:rate2m[1h])
+              > on (unit, objective) 6.72 * unit:error_budget:ratio
+            and on (unit, objective)
+              sum_over_time(unit:slo_errors:rate2m[5m]) / on (unit) group_left sum_over_time(unit:requests:rate2m[5m])
+              > on (unit, objective) 6.72 * unit:error_budget:ratio
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of requests to unit {{ $labels.unit }} missed the {{ $labels.objective }} SLO in the last hour"
+          runbook_url: docs/runbooks/ErrorBudgetFastBurn.md
+      # 5% of the error budget in six hours: 0.05 * 336 h / 6 h = 2.8.
+      - alert: ErrorBudgetSlowBurn
+        expr: |
+          sum_over_time(unit:slo_errors:rate2m[6h]) / on (unit) group_left sum_over_time(unit:requests:rate2m[6h])
+              > on (unit, objective) 2.8 * unit:error_budget:ratio
+            and on (unit, objective)
+              sum_over_time(unit:slo_errors:rate2m[30m]) / on (unit) group_left sum_over_time(unit:requests:rate2m[30m])
+              > on (unit, objective) 2.8 * unit:error_budget:ratio
+        for: 15m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $value | humanizePercentage }} of requests to unit {{ $labels.unit }} missed the {{ $labels.objective }} SLO in the last six hours"
+          runbook_url: docs/runbooks/ErrorBudgetSlowBurn.md
+
+  - name: durability
+    rules:
+      - alert: DurabilityDegraded
+        expr: |
+          max by (unit) (dujiang_control_unit_fully_replicated) == 0
+            and on (unit) max by (unit) (dujiang_control_unit_sync_replication_required) == 1
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "The sync set of unit {{ $labels.unit }} is missing replicas"
+          runbook_url: docs/runbooks/DurabilityDegraded.md
+      # A timestamp, not a rate: the alert also fires for drift that was repaired between two scrapes.
+      - alert: ConfigurationDrift
+        expr: time() - max by (dc, unit, setting) (max_over_time(dujiang_agent_config_drift_timestamp_seconds[1h]) > 0) < 3600
+        for: 0s
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.setting }} of unit {{ $labels.unit }} was overridden in {{ $labels.dc }}"
+          runbook_url: docs/runbooks/ConfigurationDrift.md
+      - alert: AutomaticFailoverUnavailable
+        expr: |
+          max by (unit) (dujiang_control_unit_failover_automatic) == 0
+            and on (unit) max by (unit) (dujiang_control_unit_sync_replication_required) == 1
+        for: 2m
+        labels: { severity: critical }
+        annotations:
+          summary: "Unit {{ $labels.unit }} cannot fail over automatically"
+          runbook_url: docs/runbooks/AutomaticFailoverUnavailable.md
+      - alert: ReplicationLagHigh
+        expr: max by (unit, replica) (dujiang_control_replication_lag_seconds) > 30
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The replication lag of unit {{ $labels.unit }} in {{ $labels.replica }} is {{ $value | humanizeDuration }}"
+          runbook_url: docs/runbooks/ReplicationLagHigh.md
+      - alert: ReplayLagHigh
+        expr: max by (unit, dc) (dujiang_agent_replay_lag_seconds > 30 or dujiang_agent_replay_paused == 1)
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "WAL replay of unit {{ $labels.unit }} in {{ $labels.dc }} is paused, delayed or lagging"
+          runbook_url: docs/runbooks/ReplayLagHigh.md
+      - alert: ReplicaDamaged
+        expr: max by (unit, dc) (max_over_time(dujiang_agent_replica_damaged[15m])) == 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "The replica of unit {{ $labels.unit }} in {{ $labels.dc }} has damaged files"
+          runbook_url: docs/runbooks/ReplicaDamaged.md
+
+  - name: control
+    rules:
+      - alert: NoLeader
+        expr: max(dujiang_control_is_leader) == 0 or absent(dujiang_control_is_leader)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The control plane has no leader, so units cannot move or fail over"
+          runbook_url: docs/runbooks/NoLeader.md
+      # DataCenterUnreachable covers the loss of a whole data center.
+      - alert: StoreMemberDown
+        expr: max by (target_dc) (up{job="etcd"}) == 0 unless on (target_dc) max by (target_dc) (up{job="datacenters"}) == 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The control store member in {{ $labels.target_dc }} is down; another failure may lose the quorum"
+          runbook_url: docs/runbooks/StoreMemberDown.md
+      - alert: StoreAlmostFull
+        expr: max by (dc) (dujiang_control_store_size_bytes / dujiang_control_store_quota_bytes) > 0.8
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The control store in {{ $labels.dc }} has used {{ $value | humanizePercentage }} of its quota"
+          runbook_url: docs/runbooks/StoreAlmostFull.md
+      - alert: TargetDown
+        expr: up{job!~"datacenters|etcd"} == 0
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.process }} in {{ $labels.dc }} ({{ $labels.instance }}) cannot be scraped"
+          runbook_url: docs/runbooks/TargetDown.md
+
+      # Renewal starts at half of the lifetime. The alert fires halfway between that point and expiry.
+      - alert: CertificateExpiring
+        expr: |
+          dujiang_agent_certificate_expiry_timestamp_seconds - time()
+            < 0.5 * (dujiang_agent_certificate_expiry_timestamp_seconds - dujiang_agent_certificate_renewal_timestamp_seconds)
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The {{ $labels.identity }} certificate in {{ $labels.dc }} was not renewed and expires in {{ $value | humanizeDuration }}"
+          runbook_url: docs/runbooks/CertificateExpiring.md
+      - alert: DrillFailed
+        expr: time() - max(dujiang_control_drill_failed_timestamp_seconds > 0) < 24 * 3600
+        for: 0s
+        labels: { severity: warning }
+        annotations:
+          summary: "A drill failed {{ $value | humanizeDuration }} ago"
+          runbook_url: docs/runbooks/DrillFailed.md
+
+  - name: host
+    rules:
+      - alert: DiskAlmostFull
+        expr: node_filesystem_avail_bytes / node_filesystem_size_bytes < 0.05
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.mountpoint }} in {{ $labels.dc }} has {{ $value | humanizePercentage }} free space"
+          runbook_url: docs/runbooks/DiskAlmostFull.md
+      - alert: DiskFillingUp
+        expr: |
+          predict_linear(node_filesystem_avail_bytes[3h], 24 * 3600) < 0
+            and node_filesystem_avail_bytes / node_filesystem_size_bytes < 0.3
+        for: 30m
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.mountpoint }} in {{ $labels.dc }} is predicted to be full within 24 hours"
+          runbook_url: docs/runbooks/DiskFillingUp.md
+      - alert: MemoryLow
+        expr: node_memory_MemAvailable_bytes / node_memory_MemTotal_bytes < 0.05
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "A host in {{ $labels.dc }} has {{ $value | humanizePercentage }} of its memory available"
+          runbook_url: docs/runbooks/MemoryLow.md
+
+  - name: telemetry
+    rules:
+      # Dead man's switch: always fires, so that an external monitor can detect a failed alerting pipeline.
+      - alert: Heartbeat
+        expr: vector(1)
+        for: 0s
+        labels: { severity: heartbeat }
+        annotations:
+          summary: "The alerting pipeline is working"
+          runbook_url: docs/runbooks/Heartbeat.md
+      - alert: RemoteWriteFailing
+        expr: |
+          max by (dc, remote_name) (
+            prometheus_remote_storage_highest_timestamp_in_seconds
+              - ignoring (remote_name, url) group_right prometheus_remote_storage_queue_highest_sent_timestamp_seconds) > 600
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "Remote write from {{ $labels.dc }} to {{ $labels.remote_name }} is lagging by {{ $value | humanizeDuration }}"
+          runbook_url: docs/runbooks/RemoteWriteFailing.md

@@ -1,0 +1,77 @@
+//! The collector's main loop, which reconciles its child processes and log pipeline with the inventory.
+
+use std::future::Future;
+use std::path::Path;
+use std::time::Duration;
+
+use dujiang_api::telemetry::MetricsSpec;
+use tokio::sync::watch;
+use tokio::time::{MissedTickBehavior, interval};
+
+use crate::engine::Backend;
+use crate::engines::Engines;
+use crate::inventory::{Inventory, RESOURCE_CACHE};
+use crate::logs::LogPipeline;
+use crate::options::{Options, TelemetryError, external_client};
+use crate::server::{self, Servers};
+
+const RECONCILE_INTERVAL: Duration = Duration::from_secs(2);
+
+/// Runs the collector until `shutdown`. If it is killed, its child processes keep running and the next
+/// collector adopts them.
+pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result<(), TelemetryError> {
+    let dc_dir = options.data.join("dc").join(options.dc.as_str());
+    let mut engines = Engines::prepare(&options, &dc_dir)?;
+    let mut pipeline = LogPipeline::open(&dc_dir)?;
+    let (external, configured) = watch::channel(None);
+    let servers = Servers { local: engines.backends(), external: configured, logs: pipeline.logs().clone() };
+    let serving = server::listen(&options, &dc_dir, servers).await?;
+    let cache = dc_dir.join(RESOURCE_CACHE);
+    tokio::select! {
+        () = reconcile(&options, &cache, &mut engines, &mut pipeline, &external) => {}
+        () = serving => {}
+        () = shutdown => {}
+    }
+    engines.stop().await;
+    Ok(())
+}
+
+async fn reconcile(
+    options: &Options,
+    cache: &Path,
+    engines: &mut Engines,
+    pipeline: &mut LogPipeline,
+    external: &watch::Sender<Option<Backend>>,
+) {
+    let mut metrics = None;
+    let mut tick = interval(RECONCILE_INTERVAL);
+    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tick.tick().await;
+        match Inventory::read(cache) {
+            Ok(inventory) => {
+                let configured =
+                    inventory.data_center(&options.dc).and_then(|spec| spec.telemetry.metrics.clone());
+                if configured != metrics {
+                    external.send_replace(
+                        configured.as_ref().and_then(|configured| external_backend(options, configured)),
+                    );
+                    metrics = configured;
+                }
+                pipeline.apply(options, &inventory);
+                engines.apply(options, &inventory).await;
+            }
+            Err(error) => tracing::warn!(path = %cache.display(), %error, "cannot read the resource cache"),
+        }
+    }
+}
+
+/// The external query backend, if one is configured and usable.
+fn external_backend(options: &Options, metrics: &MetricsSpec) -> Option<Backend> {
+    let base = metrics.query.clone()?;
+    let client = external_client(options, metrics.ca_file.as_deref());
+    let client = client.inspect_err(|reason| {
+        tracing::warn!(reason, base, "cannot use the external metrics server; querying locally");
+    });
+    Some(Backend { client: client.ok()?, base })
+}

@@ -1,0 +1,350 @@
+//! Generates Prometheus and Alertmanager configuration from the inventory, as JSON (a subset of YAML).
+
+use std::collections::BTreeMap;
+use std::net::{IpAddr, SocketAddr};
+use std::path::Path;
+use std::time::Duration;
+
+use dujiang_api::DcId;
+use dujiang_api::platform::DataCenterSpec;
+use dujiang_api::telemetry::{HEARTBEAT, MailSpec, TelemetrySpec};
+use dujiang_pki::Role;
+use serde_json::{Value, json};
+
+use crate::inventory::Inventory;
+use crate::options::Addresses;
+
+const SCRAPE_INTERVAL: &str = "10s";
+const SCRAPE_TIMEOUT: &str = "5s";
+const EVALUATION_INTERVAL: &str = "10s";
+/// Samples per scrape; about 100 times what a platform process exposes.
+const SERIES_MAX: u32 = 50_000;
+/// Size of a scrape response.
+const BYTES_MAX: &str = "16MB";
+/// Covers the roughly two hours of samples that a remote Prometheus buffers during an outage.
+const OUT_OF_ORDER_WINDOW: &str = "3h";
+/// About one scrape of a data center.
+const SAMPLES_PER_SEND: u32 = 2_000;
+const FEDERATION_TIMEOUT: Duration = Duration::from_secs(60);
+/// Discards alerts whose severity has no receiver.
+const NULL_RECEIVER: &str = "discard";
+/// Name of the external remote write target; not a valid data center name.
+const EXTERNAL: &str = "-external-";
+/// Allowlist of Prometheus' own metrics.
+const PROMETHEUS_METRICS: &str = "up|process_.*|prometheus_remote_storage_(samples|samples_dropped|samples_failed|samples_pending|\
+    highest_timestamp_in_seconds|queue_highest_sent_timestamp_seconds)(_total)?|prometheus_tsdb_(head_series|storage_blocks_bytes|\
+    wal_storage_size_bytes|out_of_order_samples_total)|prometheus_rule_evaluation_failures_total";
+/// Allowlist of etcd metrics: leadership, disk latency and failures.
+const ETCD_METRICS: &str = "etcd_server_(has_leader|is_leader|leader_changes_seen_total|proposals_(pending|failed_total)|\
+    heartbeat_send_failures_total|slow_apply_total)|etcd_disk_(wal_fsync|backend_commit)_duration_seconds_(sum|count)";
+
+/// The control plane's per-unit metrics.
+const UNIT_METRICS: &str = "dujiang_control_(?:unit|replication)_.+";
+
+/// Files that Prometheus reads.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Files<'a> {
+    /// The collector's platform certificate, presented to scrape targets.
+    pub(crate) identity: &'a Path,
+    /// The certificate from the collector's private CA.
+    pub(crate) private: &'a Path,
+    /// Recording and alerting rules.
+    pub(crate) rules: &'a Path,
+}
+
+/// Configuration of the scraping Prometheus.
+pub(crate) fn prometheus(
+    dc: &DcId,
+    inventory: &Inventory,
+    control: &[SocketAddr],
+    members: &BTreeMap<DcId, IpAddr>,
+    local: Addresses,
+    files: Files<'_>,
+) -> Value {
+    let mut addresses = BTreeMap::<String, Vec<String>>::new();
+    for target in inventory.targets(dc, control) {
+        addresses.entry(target.process).or_default().push(target.address.to_string());
+    }
+    let mut jobs: Vec<Value> =
+        addresses.into_iter().map(|(process, address)| job(dc, &process, &address, files.identity)).collect();
+    let engines =
+        [("prometheus", local.metrics), ("history", local.long_term), ("alertmanager", local.alerts)];
+    jobs.extend(engines.map(|(process, address)| engine_job(dc, process, address, files.private)));
+    jobs.extend(data_centers_job(dc, inventory, files.identity));
+    jobs.extend(etcd_job(dc, members, files.identity));
+    let url = |address: SocketAddr| format!("https://{address}/api/v1/write");
+    let others = inventory.others(dc).into_iter();
+    let mut remote_writes: Vec<Value> =
+        others.map(|(name, address)| remote_write(dc, name, &url(address), &tls(files.identity))).collect();
+    if let Some(external) =
+        inventory.data_center(dc).and_then(|data_center| data_center.telemetry.metrics.as_ref())
+        && let Some(url) = &external.remote_write
+    {
+        // The external server may require our client certificate.
+        let mut tls = tls(files.identity);
+        tls["ca_file"] = json!(external.ca_file.as_deref().unwrap_or_default());
+        remote_writes.push(remote_write(dc, EXTERNAL, url, &tls));
+    }
+    json!({
+        "global": {"scrape_interval": SCRAPE_INTERVAL, "scrape_timeout": SCRAPE_TIMEOUT, "evaluation_interval": EVALUATION_INTERVAL},
+        "rule_files": [files.rules],
+        "alerting": {"alertmanagers": [
+            {"scheme": "https", "tls_config": tls(files.private), "static_configs": [{"targets": [local.alerts]}]}]},
+        "storage": {"tsdb": {"out_of_order_time_window": OUT_OF_ORDER_WINDOW}},
+        "scrape_configs": jobs,
+        "remote_write": remote_writes,
+    })
+}
+
+/// Configuration of the long-term Prometheus, which downsamples by federating at `interval`.
+pub(crate) fn long_term(interval: Duration, metrics: SocketAddr, private: &Path) -> Value {
+    let seconds = |time: Duration| format!("{}s", time.as_secs());
+    json!({
+        "global": {"scrape_interval": seconds(interval), "scrape_timeout": seconds(interval.min(FEDERATION_TIMEOUT))},
+        "scrape_configs": [{
+            "job_name": "history",
+            "scheme": "https",
+            "tls_config": tls(private),
+            "metrics_path": "/federate",
+            "params": {"match[]": ["{__name__=~\".+\"}"]},
+            "honor_labels": true,
+            "static_configs": [{"targets": [metrics]}],
+        }],
+    })
+}
+
+/// Alertmanager configuration: one receiver per severity, with grouped notifications repeated every four
+/// hours.
+pub(crate) fn alertmanager(telemetry: &TelemetrySpec) -> Value {
+    let route = |severity: &String| {
+        let mut route = json!({"matchers": [format!("severity={severity:?}")], "receiver": severity});
+        if severity == HEARTBEAT {
+            // Shorter than the one-minute group interval, so that every interval notifies.
+            route["group_wait"] = json!("0s");
+            route["repeat_interval"] = json!("50s");
+        }
+        route
+    };
+    let mut receivers = vec![json!({"name": NULL_RECEIVER})];
+    receivers.extend(telemetry.alerts.iter().map(|(severity, url)| {
+        let (config_key, mut config) = receiver(url, telemetry.mail.as_ref());
+        if severity == HEARTBEAT {
+            // The receiver detects failure by the absence of heartbeats.
+            config["send_resolved"] = json!(false);
+        }
+        json!({"name": severity, config_key: [config]})
+    }));
+    json!({
+        "route": {"receiver": NULL_RECEIVER, "group_by": ["alertname", "dc", "unit"], "group_wait": "10s", "group_interval": "1m",
+            "repeat_interval": "4h", "routes": telemetry.alerts.keys().map(route).collect::<Vec<_>>()},
+        "receivers": receivers,
+    })
+}
+
+/// Builds an email or webhook receiver.
+fn receiver(url: &str, mail: Option<&MailSpec>) -> (&'static str, Value) {
+    let (Some(to), Some(mail)) = (url.strip_prefix("mailto:"), mail) else {
+        return ("webhook_configs", json!({"url": url}));
+    };
+    let tls = json!({"ca_file": mail.ca_file.as_deref().unwrap_or_default()});
+    let config = json!({"to": to, "from": mail.from, "smarthost": mail.server, "require_tls": !mail.plain, "tls_config": tls,
+        "send_resolved": true});
+    ("email_configs", config)
+}
+
+/// TLS configuration for Alertmanager gossip between data centers.
+pub(crate) fn peers(identity: &Path) -> Value {
+    let mut server = web(identity, identity);
+    server["tls_client_config"] = tls(identity);
+    server
+}
+
+/// An identity file contains certificate, CA and key. Prometheus reloads it when it changes.
+fn tls(identity: &Path) -> Value {
+    json!({"ca_file": identity, "cert_file": identity, "key_file": identity, "min_version": "TLS13"})
+}
+
+fn job(dc: &DcId, process: &str, addresses: &[String], identity: &Path) -> Value {
+    // Agents and collectors expose metrics on behalf of other processes.
+    let honor_labels = ["agent", "telemetry"].contains(&process);
+    json!({
+        "job_name": process,
+        "scheme": "https",
+        "tls_config": tls(identity),
+        "honor_labels": honor_labels,
+        "sample_limit": SERIES_MAX,
+        "body_size_limit": BYTES_MAX,
+        "static_configs": [{"targets": addresses, "labels": {"dc": dc, "process": process}}],
+        "metric_relabel_configs": [
+            // Host metrics have no process label.
+            {"source_labels": ["__name__"], "regex": "node_.*", "target_label": "process", "replacement": ""},
+            // Control servers label units with `name`.
+            {"source_labels": ["__name__", "name"], "regex": format!("{UNIT_METRICS};(.+)"), "target_label": "unit"},
+            {"source_labels": ["__name__"], "regex": UNIT_METRICS, "target_label": "name", "replacement": ""}],
+    })
+}
+
+/// Scrape job for one of the collector's child processes.
+fn engine_job(dc: &DcId, process: &str, address: SocketAddr, private: &Path) -> Value {
+    json!({
+        "job_name": process,
+        "scheme": "https",
+        "tls_config": tls(private),
+        "static_configs": [{"targets": [address], "labels": {"dc": dc, "process": process}}],
+        "metric_relabel_configs": [{"source_labels": ["__name__"], "regex": PROMETHEUS_METRICS, "action": "keep"}],
+    })
+}
+
+/// Scrape job that checks the reachability of the other data centers.
+fn data_centers_job(dc: &DcId, inventory: &Inventory, identity: &Path) -> Option<Value> {
+    let target = |(name, address): (&str, SocketAddr)| json!({"targets": [address], "labels": {"dc": dc, "target_dc": name}});
+    let others: Vec<Value> = inventory.others(dc).into_iter().map(target).collect();
+    (!others.is_empty()).then(|| {
+        json!({
+            "job_name": "datacenters",
+            "scheme": "https",
+            "tls_config": tls(identity),
+            "metrics_path": "/metrics/self",
+            "static_configs": others,
+            // Only the `up` series is needed.
+            "metric_relabel_configs": [{"regex": ".*", "source_labels": ["__name__"], "action": "drop"}],
+        })
+    })
+}
+
+/// Scrape job for all etcd members, including the witness. etcd trusts only its own CA, so the job uses the
+/// local member's certificate and exists only where there is one.
+fn etcd_job(dc: &DcId, members: &BTreeMap<DcId, IpAddr>, identity: &Path) -> Option<Value> {
+    let identity = identity.with_file_name(format!("{}.pem", Role::Store));
+    let target = |(name, host): (&DcId, &IpAddr)| {
+        let address = SocketAddr::new(*host, DataCenterSpec::PORT_ETCD);
+        json!({"targets": [address], "labels": {"dc": dc, "process": "etcd", "target_dc": name}})
+    };
+    members.contains_key(dc).then(|| {
+        json!({
+            "job_name": "etcd",
+            "scheme": "https",
+            "tls_config": tls(&identity),
+            "static_configs": members.iter().map(target).collect::<Vec<_>>(),
+            "metric_relabel_configs": [{"source_labels": ["__name__"], "regex": ETCD_METRICS, "action": "keep"}],
+        })
+    })
+}
+
+/// Remote write target for locally scraped series. Received series and rule results are excluded.
+fn remote_write(dc: &DcId, name: &str, url: &str, tls: &Value) -> Value {
+    json!({
+        "name": name,
+        "url": url,
+        "remote_timeout": "10s",
+        "tls_config": tls,
+        "write_relabel_configs": [
+            {"source_labels": ["dc"], "regex": dc, "action": "keep"},
+            {"source_labels": ["__name__"], "regex": "ALERTS.*|.*:.*", "action": "drop"}],
+        // One shard replays hours of backlog in minutes; more would only use memory.
+        "queue_config": {"max_shards": 1, "capacity": 2 * SAMPLES_PER_SEND, "max_samples_per_send": SAMPLES_PER_SEND,
+            "min_backoff": "1s", "max_backoff": "10s"},
+        "metadata_config": {"send": false},
+    })
+}
+
+/// Web configuration that requires a client certificate from `authority`.
+pub(crate) fn web(private: &Path, authority: &Path) -> Value {
+    json!({"tls_server_config": {
+        "cert_file": private,
+        "key_file": private,
+        "client_ca_file": authority,
+        "client_auth_type": "RequireAndVerifyClientCert",
+        "min_version": "TLS13",
+    }})
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::inventory::tests::{dc, inventory};
+
+    /// Data center `a` and a witness have etcd members; `b` has none.
+    fn generate(name: &str) -> Value {
+        let members = [("a", "127.0.11.1"), ("w", "127.0.31.1")];
+        let members = BTreeMap::from(members.map(|(name, host)| (dc(name), host.parse().unwrap())));
+        let files = Files {
+            identity: Path::new("/i/telemetry.pem"),
+            private: Path::new("/o/private.pem"),
+            rules: Path::new("/o/rules.yml"),
+        };
+        let local = Addresses::after("127.0.11.1:7300".parse().unwrap());
+        prometheus(&dc(name), &inventory(), &["127.0.1.1:7000".parse().unwrap()], &members, local, files)
+    }
+
+    #[test]
+    fn scrapes_every_process_with_labels() {
+        let generated = generate("a");
+        let jobs = generated["scrape_configs"].as_array().unwrap();
+        let names: Vec<&str> = jobs.iter().map(|job| job["job_name"].as_str().unwrap()).collect();
+        assert_eq!(
+            names,
+            [
+                "agent",
+                "control",
+                "gateway",
+                "shop",
+                "telemetry",
+                "prometheus",
+                "history",
+                "alertmanager",
+                "datacenters",
+                "etcd"
+            ]
+        );
+        let expected = json!([{"targets": ["127.0.11.10:8100", "127.0.11.10:8101"], "labels": {"dc": "a", "process": "shop"}}]);
+        assert_eq!(jobs[3]["static_configs"], expected);
+        assert!(
+            jobs.iter().all(|job| job["scheme"] == "https" && job["tls_config"]["cert_file"].is_string())
+        );
+    }
+
+    #[test]
+    fn scrapes_etcd_only_with_local_member() {
+        let jobs_of = |name| generate(name)["scrape_configs"].as_array().unwrap().clone();
+        let store = jobs_of("a").pop().unwrap();
+        let data_centers: Vec<&Value> = store["static_configs"]
+            .as_array()
+            .unwrap()
+            .iter()
+            .map(|target| &target["labels"]["target_dc"])
+            .collect();
+        assert_eq!(data_centers, ["a", "w"]);
+        assert_eq!(store["static_configs"][1]["targets"], json!(["127.0.31.1:2379"]));
+        assert_eq!(store["tls_config"]["cert_file"], "/i/store.pem");
+        assert!(jobs_of("b").iter().all(|job| job["job_name"] != "etcd"), "b has no etcd certificate");
+    }
+
+    #[test]
+    fn remote_writes_only_local_series() {
+        let sent = generate("a")["remote_write"].clone();
+        assert_eq!(sent.as_array().unwrap().len(), 1);
+        assert_eq!(sent[0]["url"], "https://127.0.12.1:7300/api/v1/write");
+        assert_eq!(sent[0]["write_relabel_configs"][0]["regex"], "a");
+    }
+
+    #[test]
+    fn routes_alerts_by_severity() {
+        let telemetry = json!({"alerts":
+            {"critical": "https://pager/x", "heartbeat": "https://beat/x", "warning": "mailto:li@shop.example"},
+            "mail": {"server": "mail.shop.example:25", "from": "dujiang@shop.example"}});
+        let config = alertmanager(&serde_json::from_value(telemetry).unwrap());
+        assert_eq!(
+            config["route"]["routes"],
+            json!([{"matchers": ["severity=\"critical\""], "receiver": "critical"},
+                {"matchers": ["severity=\"heartbeat\""], "receiver": "heartbeat", "group_wait": "0s",
+                    "repeat_interval": "50s"},
+                {"matchers": ["severity=\"warning\""], "receiver": "warning"}])
+        );
+        assert_eq!(config["receivers"][1]["webhook_configs"][0]["url"], "https://pager/x");
+        let beat = &config["receivers"][2]["webhook_configs"][0];
+        assert_eq!(*beat, json!({"url": "https://beat/x", "send_resolved": false}));
+        let mail = &config["receivers"][3]["email_configs"][0];
+        assert_eq!((&mail["to"], &mail["require_tls"]), (&json!("li@shop.example"), &json!(true)));
+    }
+}

@@ -1,0 +1,144 @@
+//! Supervises one Prometheus or Alertmanager process and reloads its configuration.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use dujiang_service::process::{Priority, ProcessSupervisor, Spec};
+use serde_json::Value;
+
+use crate::private_ca::{PrivateCa, write};
+
+/// `GOMAXPROCS`: telemetry must not compete with the agent for CPU.
+const THREADS: &str = "1";
+/// `GOGC`: trades CPU for a smaller heap.
+const GARBAGE_PERCENT: &str = "50";
+/// Shutdown grace period.
+const GRACE: Duration = Duration::from_secs(8);
+/// A reload is slow only during WAL replay.
+const RELOAD_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// An executable that the collector runs.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Program {
+    /// Name in logs and process records.
+    pub(crate) name: &'static str,
+    /// Installation path in the distribution.
+    pub(crate) path: &'static str,
+    /// Consequence of its absence, for the error message.
+    pub(crate) impact: &'static str,
+    /// The distribution's package.
+    pub(crate) package: &'static str,
+}
+
+impl Program {
+    /// The executable: a copy beside our own takes precedence over the distribution's.
+    fn locate(&self) -> PathBuf {
+        let installed = Path::new(self.path);
+        let bundled = std::env::current_exe().ok().zip(installed.file_name());
+        let bundled = bundled.map(|(own, name)| own.with_file_name(name)).filter(|path| path.exists());
+        bundled.unwrap_or_else(|| installed.to_owned())
+    }
+}
+
+/// An HTTP server with a client for it.
+#[derive(Debug, Clone)]
+pub(crate) struct Backend {
+    pub(crate) client: reqwest::Client,
+    /// Base URL.
+    pub(crate) base: String,
+}
+
+/// A supervised process that only the collector can connect to.
+#[derive(Debug)]
+pub(crate) struct Engine {
+    program: Program,
+    ca: PrivateCa,
+    address: SocketAddr,
+    dc_dir: PathBuf,
+    running: Option<(Vec<String>, ProcessSupervisor)>,
+    configured: Option<Value>,
+    missing: bool,
+}
+
+impl Engine {
+    /// Does not start the process.
+    pub(crate) fn new(program: Program, ca: &PrivateCa, address: SocketAddr, dc_dir: &Path) -> Self {
+        let (ca, dc_dir) = (ca.clone(), dc_dir.to_owned());
+        Self { program, ca, address, dc_dir, running: None, configured: None, missing: false }
+    }
+
+    pub(crate) fn backend(&self) -> Backend {
+        Backend { client: self.ca.client.clone(), base: format!("https://{}", self.address) }
+    }
+
+    /// Ensures that the process runs with these arguments and this configuration.
+    pub(crate) async fn apply(&mut self, args: Vec<String>, config: &Value) {
+        if !self.program.locate().exists() {
+            if !self.missing {
+                let Program { path, impact, package, .. } = self.program;
+                tracing::error!("{path} is missing, so {impact}; run apt-get install {package}");
+            }
+            self.missing = true;
+            return;
+        }
+        let is_new = self.configured.as_ref() != Some(config);
+        if is_new && let Err(error) = write(&self.config_file(), &config.to_string()) {
+            return tracing::warn!(%error, "cannot write the configuration");
+        }
+        if self.running.as_ref().is_none_or(|(running, _)| *running != args) {
+            self.stop().await;
+            let supervisor = ProcessSupervisor::start(self.spec(&args), self.ca.client.clone());
+            self.running = Some((args, supervisor));
+        }
+        if is_new {
+            self.reload(config).await;
+        }
+    }
+
+    /// Reloads the configuration, which is stale in an adopted process. The next `apply` retries a failure.
+    async fn reload(&mut self, config: &Value) {
+        let url = format!("https://{}/-/reload", self.address);
+        let result = self.ca.client.post(url).timeout(RELOAD_TIMEOUT).send().await;
+        match result.and_then(reqwest::Response::error_for_status) {
+            Ok(_) => self.configured = Some(config.clone()),
+            Err(error) => {
+                tracing::debug!(program = self.program.name, %error, "configuration reload failed; retrying");
+            }
+        }
+    }
+
+    pub(crate) async fn stop(&mut self) {
+        if let Some((_, supervisor)) = self.running.take() {
+            supervisor.stop(GRACE).await;
+        }
+    }
+
+    fn config_file(&self) -> PathBuf {
+        self.dc_dir.join("telemetry").join(format!("{}.yml", self.program.name))
+    }
+
+    fn spec(&self, args: &[String]) -> Spec {
+        let name = self.program.name;
+        let common = [
+            format!("--config.file={}", self.config_file().display()),
+            format!("--web.config.file={}", self.ca.web().display()),
+            format!("--web.listen-address={}", self.address),
+            "--log.level=warn".to_owned(),
+        ];
+        Spec {
+            name: name.to_owned(),
+            program: self.program.locate(),
+            args: common.into_iter().chain(args.iter().cloned()).collect(),
+            // The variable that names the data center is inherited.
+            env: [("GOGC", GARBAGE_PERCENT), ("GOMAXPROCS", THREADS)]
+                .map(|(name, value)| (name.to_owned(), value.to_owned()))
+                .into(),
+            dir: self.dc_dir.clone(),
+            log: self.dc_dir.join("log").join(format!("{name}.log")),
+            record: self.dc_dir.join("run").join(format!("{name}.json")),
+            ready: Some(format!("https://{}/-/ready", self.address)),
+            priority: Priority::Telemetry,
+        }
+    }
+}

@@ -1,0 +1,137 @@
+//! The collector's child processes: a scraping Prometheus, a long-term Prometheus and an Alertmanager.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use crate::config::{self, Files};
+use crate::engine::{Backend, Engine, Program};
+use crate::inventory::Inventory;
+use crate::options::{Addresses, Options, TelemetryError};
+use crate::private_ca::{PrivateCa, write};
+
+/// Retention at full resolution.
+pub(crate) const RETENTION_DAYS: u32 = 15;
+/// Sized for 15 days of about 10,000 series.
+const RETENTION_SIZE: &str = "2GB";
+/// Retention of downsampled data; allows year-over-year comparison.
+const LONG_TERM_RETENTION_DAYS: u32 = 400;
+/// 1/30 of the samples for 27 times as long.
+const LONG_TERM_RETENTION_SIZE: &str = "2GB";
+/// A downsampled series is stale after three missed samples.
+const LONG_TERM_LOOKBACK: &str = "16m";
+/// Concurrent queries; further ones are queued.
+const QUERIES_MAX: u32 = 8;
+/// Samples one query may load: a day of a thousand series.
+const SAMPLES_MAX: u32 = 10_000_000;
+pub(crate) const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+
+const METRICS: Program = Program {
+    name: "prometheus",
+    path: "/usr/bin/prometheus",
+    impact: "metrics are not collected",
+    package: "prometheus",
+};
+const LONG_TERM: Program = Program { name: "history", impact: "long-term metrics are not stored", ..METRICS };
+const ALERTS: Program = Program {
+    name: "alertmanager",
+    path: "/usr/bin/prometheus-alertmanager",
+    impact: "alerts are not delivered",
+    package: "prometheus-alertmanager",
+};
+
+#[derive(Debug)]
+pub(crate) struct Engines {
+    metrics: Engine,
+    long_term: Engine,
+    alerts: Engine,
+    ca: PrivateCa,
+    dir: PathBuf,
+    addresses: Addresses,
+}
+
+/// Clients for the child processes.
+#[derive(Debug, Clone)]
+pub(crate) struct Backends {
+    pub(crate) metrics: Backend,
+    pub(crate) long_term: Backend,
+    pub(crate) alerts: Backend,
+}
+
+impl Engines {
+    /// Creates the directory, the private CA and the static configuration files.
+    pub(crate) fn prepare(options: &Options, dc_dir: &Path) -> Result<Self, TelemetryError> {
+        let dir = dc_dir.join("telemetry");
+        let result = std::fs::create_dir_all(&dir);
+        result.map_err(|source| TelemetryError::File { path: dir.clone(), source })?;
+        let ca = PrivateCa::generate(&dir, &options.dc, &options.identity, options.listen.ip())?;
+        write(&dir.join("rules.yml"), include_str!("../rules/alerts.yml"))?;
+        write(&dir.join("peers.yml"), &config::peers(&options.identity_file).to_string())?;
+        let addresses = Addresses::after(options.listen);
+        let engine = |program, address| Engine::new(program, &ca, address, dc_dir);
+        Ok(Self {
+            metrics: engine(METRICS, addresses.metrics),
+            long_term: engine(LONG_TERM, addresses.long_term),
+            alerts: engine(ALERTS, addresses.alerts),
+            ca,
+            dir,
+            addresses,
+        })
+    }
+
+    pub(crate) fn backends(&self) -> Backends {
+        Backends {
+            metrics: self.metrics.backend(),
+            long_term: self.long_term.backend(),
+            alerts: self.alerts.backend(),
+        }
+    }
+
+    /// Reconciles the processes with the inventory, once it contains this data center.
+    pub(crate) async fn apply(&mut self, options: &Options, inventory: &Inventory) {
+        let Some(data_center) = inventory.data_center(&options.dc) else { return };
+        let (ca, rules) = (self.ca.identity(), self.dir.join("rules.yml"));
+        let files = Files { identity: &options.identity_file, private: &ca, rules: &rules };
+        let Options { dc, control, members, .. } = options;
+        let metrics = config::prometheus(dc, inventory, control, members, self.addresses, files);
+        let receiving = ["--web.enable-remote-write-receiver".to_owned()];
+        let args =
+            self.prometheus_args("metrics", RETENTION_DAYS, RETENTION_SIZE).into_iter().chain(receiving);
+        self.metrics.apply(args.collect(), &metrics).await;
+        let alerting = config::alertmanager(&data_center.telemetry);
+        let args = self.alertmanager_args(inventory.others(&options.dc).values());
+        self.alerts.apply(args, &alerting).await;
+        let mut args = self.prometheus_args("history", LONG_TERM_RETENTION_DAYS, LONG_TERM_RETENTION_SIZE);
+        args.push(format!("--query.lookback-delta={LONG_TERM_LOOKBACK}"));
+        self.long_term
+            .apply(args, &config::long_term(options.long_term_interval, self.addresses.metrics, &ca))
+            .await;
+    }
+
+    pub(crate) async fn stop(mut self) {
+        tokio::join!(self.metrics.stop(), self.long_term.stop(), self.alerts.stop());
+    }
+
+    fn prometheus_args(&self, dir: &str, days: u32, disk: &str) -> Vec<String> {
+        vec![
+            "--web.enable-lifecycle".to_owned(),
+            format!("--storage.tsdb.path={}", self.dir.join(dir).display()),
+            format!("--storage.tsdb.retention.time={days}d"),
+            format!("--storage.tsdb.retention.size={disk}"),
+            format!("--query.max-concurrency={QUERIES_MAX}"),
+            format!("--query.max-samples={SAMPLES_MAX}"),
+            format!("--query.timeout={}s", QUERY_TIMEOUT.as_secs()),
+        ]
+    }
+
+    /// Alertmanagers form a cluster to deduplicate notifications and share silences.
+    fn alertmanager_args<'a>(&self, others: impl Iterator<Item = &'a SocketAddr>) -> Vec<String> {
+        let mut args = vec![
+            format!("--storage.path={}", self.dir.join("alerts").display()),
+            format!("--cluster.listen-address={}", self.addresses.alerts_peers),
+            format!("--cluster.tls-config={}", self.dir.join("peers.yml").display()),
+        ];
+        args.extend(others.map(|other| format!("--cluster.peer={}", Addresses::after(*other).alerts_peers)));
+        args
+    }
+}

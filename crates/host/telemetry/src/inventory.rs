@@ -1,0 +1,140 @@
+//! Scrape target discovery from the agent's resource cache, which remains available during control plane
+//! outages.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::path::Path;
+
+use dujiang_api::platform::{Application, DataCenter, DataCenterSpec};
+use dujiang_api::unit::UnitSpec;
+use dujiang_api::{DcId, Resource};
+use dujiang_service::files;
+use serde::Deserialize;
+use serde::de::IgnoredAny;
+
+/// File name of the agent's cache in the data center's directory.
+pub(crate) const RESOURCE_CACHE: &str = "resource-cache.json";
+
+/// The cached resources that telemetry needs.
+#[derive(Debug, Clone, Default, Deserialize)]
+pub(crate) struct Inventory {
+    pub(crate) data_centers: Vec<DataCenter>,
+    pub(crate) applications: Vec<Application>,
+    pub(crate) units: Vec<Resource<UnitSpec, IgnoredAny>>,
+}
+
+/// A scrape target.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(crate) struct Target {
+    pub(crate) process: String,
+    pub(crate) address: SocketAddr,
+}
+
+impl Inventory {
+    /// Reads the cache. A missing file is an empty inventory.
+    pub(crate) fn read(path: &Path) -> io::Result<Self> {
+        Ok(files::read_json(path)?.unwrap_or_default())
+    }
+
+    /// The spec of a data center.
+    pub(crate) fn data_center(&self, dc: &DcId) -> Option<&DataCenterSpec> {
+        self.data_centers.iter().find(|record| record.metadata.name == dc.as_str()).map(|record| &record.spec)
+    }
+
+    /// The data center responsible for processes that belong to none.
+    pub(crate) fn first(&self) -> Option<&str> {
+        self.data_centers.iter().map(|record| record.metadata.name.as_str()).min()
+    }
+
+    /// Collector addresses of the other data centers.
+    pub(crate) fn others(&self, dc: &DcId) -> BTreeMap<&str, SocketAddr> {
+        let others = self.data_centers.iter().filter(|record| record.metadata.name != dc.as_str());
+        others.map(|record| (record.metadata.name.as_str(), record.spec.telemetry_address())).collect()
+    }
+
+    /// Scrape targets of a data center. A standalone control server is scraped only by the first data center.
+    pub(crate) fn targets(&self, dc: &DcId, control: &[SocketAddr]) -> Vec<Target> {
+        let Some(spec) = self.data_center(dc) else { return Vec::new() };
+        let target = |process: &str, address| Target { process: process.to_owned(), address };
+        let mut targets = vec![
+            target("agent", spec.agent_address()),
+            target("gateway", spec.gateway_admin_address()),
+            target("telemetry", spec.telemetry_address()),
+        ];
+        let owner = |address: &SocketAddr| {
+            self.data_centers.iter().find(|record| record.spec.control_address() == *address)
+        };
+        let local = control.iter().filter(|address| {
+            owner(address).map_or(self.first(), |record| Some(record.metadata.name.as_str()))
+                == Some(dc.as_str())
+        });
+        targets.extend(local.map(|address| target("control", *address)));
+        for application in self.applications.iter().filter(|app| app.spec.data_centers.contains(dc)) {
+            let instances = 0..application.spec.instances;
+            targets.extend(instances.map(|number| {
+                target(&application.metadata.name, spec.instance_address(&application.spec, number))
+            }));
+        }
+        targets
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Two data centers, each with two instances of an application that has one unit.
+    pub(crate) fn inventory() -> Inventory {
+        let dc = |name: &str, network: &str| {
+            json!({"apiVersion": "dujiang/v1", "kind": "DataCenter", "metadata": {"name": name},
+                 "status": {}, "spec":
+                {"region": "r", "network": network, "gateway": {"port": 8080, "threads": 1}}})
+        };
+        let shop = json!({"apiVersion": "dujiang/v1", "kind": "Application", "metadata": {"name": "shop"},
+                 "status": {}, "spec":
+            {"command": "shop", "data_centers": ["a", "b"], "instances": 2, "port": 8100, "routes": []}});
+        let unit = json!({"apiVersion": "dujiang/v1", "kind": "Unit", "metadata": {"name": "u"},
+                 "status": {}, "spec": {"application": "shop", "home": "a",
+            "replicas": ["a", "b"], "slots": [], "durability": "synchronous", "port": 5401}});
+        let resources = json!({"data_centers": [dc("a", "127.0.11.0/24"), dc("b", "127.0.12.0/24")],
+            "applications": [shop], "units": [unit]});
+        serde_json::from_value(resources).unwrap()
+    }
+
+    pub(crate) fn dc(name: &str) -> DcId {
+        DcId::new(name).unwrap()
+    }
+
+    #[test]
+    fn scrapes_standalone_control_server_once() {
+        let standalone = ["127.0.1.1:7000".parse().unwrap()];
+        let of = |name, control: &[SocketAddr]| {
+            let targets = inventory().targets(&dc(name), control);
+            let control = targets.iter().filter(|target| target.process == "control");
+            control.map(|target| target.address.to_string()).collect::<Vec<_>>()
+        };
+        assert_eq!(of("a", &standalone), ["127.0.1.1:7000"]);
+        assert_eq!(of("b", &standalone), [""; 0]);
+        let each = ["127.0.11.1:7000".parse().unwrap(), "127.0.12.1:7000".parse().unwrap()];
+        assert_eq!(of("a", &each), ["127.0.11.1:7000"]);
+        assert_eq!(of("b", &each), ["127.0.12.1:7000"]);
+    }
+
+    #[test]
+    fn lists_all_targets() {
+        let targets = inventory().targets(&dc("b"), &[]);
+        let targets: Vec<_> = targets.iter().map(|t| format!("{} {}", t.process, t.address)).collect();
+        let expected = [
+            "agent 127.0.12.1:7100",
+            "gateway 127.0.12.1:7201",
+            "telemetry 127.0.12.1:7300",
+            "shop 127.0.12.10:8100",
+            "shop 127.0.12.10:8101",
+        ];
+        assert_eq!(targets, expected);
+        assert_eq!(inventory().targets(&dc("c"), &[]), []);
+    }
+}

@@ -1,0 +1,21 @@
+//! Telemetry collector of a data center: collects, stores and serves metrics, logs and alerts.
+//!
+//! It configures and supervises Prometheus and Alertmanager (ADR 0037), embeds the log store, and exports
+//! host and process metrics. Applications and failover do not depend on it.
+
+mod collector;
+mod config;
+mod engine;
+mod engines;
+mod host;
+mod inventory;
+mod logs;
+mod options;
+mod private_ca;
+mod processes;
+mod server;
+mod slo;
+mod traffic;
+
+pub use collector::run;
+pub use options::{LONG_TERM_INTERVAL, Options, TelemetryError};

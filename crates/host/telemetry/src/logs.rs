@@ -1,0 +1,130 @@
+//! Log pipeline: tails the data center's log files and sends them to other collectors, Loki and OTLP.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use dujiang_api::error::chain;
+use dujiang_api::telemetry::{LogsSpec, TracesSpec};
+use dujiang_logs::{Limits, Logs};
+use dujiang_pki::{AllowedPeers, Role, http_client};
+use dujiang_service::metrics::MetricFamily;
+use tokio::task::JoinSet;
+
+use crate::inventory::Inventory;
+use crate::options::{CONNECT_TIMEOUT, Options, TelemetryError, external_client};
+
+/// The log store with its ingestion and export tasks.
+#[derive(Debug)]
+pub(crate) struct LogPipeline {
+    logs: Logs,
+    dc_dir: PathBuf,
+    /// One task per tailed directory.
+    followers: JoinSet<()>,
+    receivers: Receivers,
+    senders: JoinSet<()>,
+}
+
+/// Destinations of local log lines.
+#[derive(Debug, Clone, Default, PartialEq)]
+struct Receivers {
+    collectors: BTreeMap<String, SocketAddr>,
+    loki: Option<LogsSpec>,
+    otlp: Option<TracesSpec>,
+}
+
+impl LogPipeline {
+    /// Opens the store. Tasks start with the first `apply`.
+    pub(crate) fn open(dc_dir: &Path) -> Result<Self, TelemetryError> {
+        Ok(Self {
+            logs: Logs::open(&dc_dir.join("telemetry/logs"), Limits::default())?,
+            dc_dir: dc_dir.to_owned(),
+            followers: JoinSet::new(),
+            receivers: Receivers::default(),
+            senders: JoinSet::new(),
+        })
+    }
+
+    pub(crate) fn logs(&self) -> &Logs {
+        &self.logs
+    }
+
+    /// Reconciles the tasks with the inventory.
+    pub(crate) fn apply(&mut self, options: &Options, inventory: &Inventory) {
+        let Some(data_center) = inventory.data_center(&options.dc) else { return };
+        if self.followers.is_empty() {
+            self.follow(options, inventory);
+        }
+        let others = inventory.others(&options.dc).into_iter();
+        let collectors = others.map(|(name, address)| (name.to_owned(), address)).collect();
+        let (loki, otlp) = (data_center.telemetry.logs.clone(), data_center.telemetry.traces.clone());
+        let receivers = Receivers { collectors, loki, otlp };
+        if receivers != self.receivers {
+            // Senders resume from acknowledged offsets, so restarting all of them is safe.
+            self.senders = JoinSet::new();
+            self.send(options, &receivers);
+            self.receivers = receivers;
+        }
+    }
+
+    fn follow(&mut self, options: &Options, inventory: &Inventory) {
+        let mut dirs = vec![self.dc_dir.join("log")];
+        if inventory.first() == Some(options.dc.as_str()) {
+            // Logs that belong to no data center: the supervisor's and a standalone control server's.
+            dirs.push(options.data.join("log"));
+        }
+        for dir in dirs {
+            let (logs, dc) = (self.logs.clone(), options.dc.clone());
+            self.followers.spawn(async move { logs.follow(dc, dir).await });
+        }
+    }
+
+    fn send(&mut self, options: &Options, to: &Receivers) {
+        let client = http_client(&options.identity, AllowedPeers::roles(&[Role::Telemetry]))
+            .map_err(TelemetryError::Identity)
+            .and_then(|client| {
+                client.connect_timeout(CONNECT_TIMEOUT).build().map_err(TelemetryError::Client)
+            });
+        match client {
+            Ok(client) => {
+                for address in to.collectors.values() {
+                    let (logs, dc, client) = (self.logs.clone(), options.dc.clone(), client.clone());
+                    let url = format!("https://{address}");
+                    self.senders.spawn(async move { logs.send_to(dc, &url, client).await });
+                }
+            }
+            Err(error) => tracing::error!(error = chain(&error), "cannot start log replication"),
+        }
+        let exporter = |name: &str, authority: Option<&str>| match external_client(options, authority) {
+            Ok(client) => Some((self.logs.clone(), options.dc.clone(), client)),
+            Err(reason) => {
+                tracing::error!(reason, "cannot start the {name} exporter");
+                None
+            }
+        };
+        if let Some(LogsSpec { loki, ca_file: authority }) = to.loki.clone()
+            && let Some((logs, dc, client)) = exporter("Loki", authority.as_deref())
+        {
+            self.senders.spawn(async move { logs.send_to_loki(dc, &loki, client).await });
+        }
+        if let Some(TracesSpec { otlp, ca_file: authority }) = to.otlp.clone()
+            && let Some((logs, dc, client)) = exporter("OTLP", authority.as_deref())
+        {
+            self.senders.spawn(async move { logs.send_to_otlp(dc, &otlp, client).await });
+        }
+    }
+}
+
+/// Metrics of the log store.
+#[expect(clippy::cast_precision_loss, reason = "these counters fit in 53 bits")]
+pub(crate) fn collect(logs: &Logs) -> [MetricFamily; 3] {
+    let counts = logs.counts();
+    [
+        MetricFamily::counter("dujiang_logs_lines", "Log lines stored since startup")
+            .with_value(counts.lines as f64),
+        MetricFamily::gauge("dujiang_logs_storage_bytes", "Disk usage of the log store")
+            .with_value(counts.bytes as f64),
+        MetricFamily::counter("dujiang_logs_unsent_lines", "Log lines deleted before delivery")
+            .with_value(counts.unsent as f64),
+    ]
+}

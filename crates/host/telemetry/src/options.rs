@@ -1,0 +1,93 @@
+//! The collector's options, listen addresses and startup errors.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use dujiang_api::DcId;
+use dujiang_pki::Identity;
+
+pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Default sample interval of long-term metrics.
+pub const LONG_TERM_INTERVAL: Duration = Duration::from_secs(5 * 60);
+
+/// Collector configuration.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// The local data center.
+    pub dc: DcId,
+    /// The platform's data directory.
+    pub data: PathBuf,
+    /// The collector's mTLS identity.
+    pub identity: Identity,
+    /// The identity's PEM file, which Prometheus also uses.
+    pub identity_file: PathBuf,
+    /// The platform's control servers.
+    pub control: Vec<SocketAddr>,
+    /// Hosts of the etcd members, including the witness; empty for an embedded store.
+    pub members: BTreeMap<DcId, IpAddr>,
+    /// Listen address. Child processes use the next four ports.
+    pub listen: SocketAddr,
+    /// Sample interval of long-term metrics, normally [`LONG_TERM_INTERVAL`].
+    pub long_term_interval: Duration,
+}
+
+/// Listen addresses of the child processes: the four ports after the collector's.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct Addresses {
+    pub(crate) metrics: SocketAddr,
+    pub(crate) long_term: SocketAddr,
+    pub(crate) alerts: SocketAddr,
+    /// For other data centers' Alertmanagers.
+    pub(crate) alerts_peers: SocketAddr,
+}
+
+impl Addresses {
+    pub(crate) fn after(collector: SocketAddr) -> Self {
+        let offset = |ports: u16| SocketAddr::new(collector.ip(), collector.port() + ports);
+        Self { metrics: offset(1), long_term: offset(2), alerts: offset(3), alerts_peers: offset(4) }
+    }
+}
+
+/// Failure to start the collector.
+#[derive(Debug, thiserror::Error)]
+pub enum TelemetryError {
+    /// Writing a file failed.
+    #[error("cannot write {}", path.display())]
+    File {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        #[source]
+        source: io::Error,
+    },
+    /// Opening the log store failed.
+    #[error("cannot open the log store")]
+    Logs(#[from] dujiang_logs::Error),
+    /// A certificate or key is invalid.
+    #[error("cannot configure TLS")]
+    Identity(#[from] dujiang_pki::Error),
+    /// Building an HTTP client failed.
+    #[error("cannot build an HTTP client")]
+    Client(#[source] reqwest::Error),
+    /// Binding the listener failed.
+    #[error("cannot listen on {address}")]
+    Listen {
+        /// The address.
+        address: SocketAddr,
+        /// The cause.
+        #[source]
+        source: io::Error,
+    },
+}
+
+/// Builds a client for an external server. `ca_file` is the path of its CA certificate.
+pub(crate) fn external_client(options: &Options, ca_file: Option<&str>) -> Result<reqwest::Client, String> {
+    let read = |path| std::fs::read_to_string(path).map_err(|error| format!("{path}: {error}"));
+    let ca_file = ca_file.map(read).transpose()?;
+    let client = dujiang_pki::external_http_client(&options.identity, ca_file.as_deref());
+    client.map_err(|e| e.to_string())?.connect_timeout(CONNECT_TIMEOUT).build().map_err(|e| e.to_string())
+}

@@ -1,0 +1,64 @@
+//! Private CA for mutual TLS between the collector, Prometheus and Alertmanager. Regenerated at every start.
+
+use std::net::IpAddr;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use dujiang_api::DcId;
+use dujiang_pki::{
+    AllowedPeers, CertificateAuthority, Identity, IssuancePolicy, Role, SpiffeId, http_client,
+};
+use dujiang_service::files::{self, MODE_PUBLIC};
+
+use crate::config;
+use crate::options::{CONNECT_TIMEOUT, TelemetryError};
+
+/// Longer than any collector runs.
+const LIFETIME: Duration = Duration::from_secs(10 * 365 * 24 * 60 * 60);
+
+/// The CA's files and a client that presents its certificate.
+#[derive(Debug, Clone)]
+pub(crate) struct PrivateCa {
+    dir: PathBuf,
+    pub(crate) client: reqwest::Client,
+}
+
+impl PrivateCa {
+    /// Generates the CA and a certificate for `address` in `dir`.
+    pub(crate) fn generate(
+        dir: &Path,
+        dc: &DcId,
+        identity: &Identity,
+        address: IpAddr,
+    ) -> Result<Self, TelemetryError> {
+        let platform = identity.name().platform();
+        let policy = IssuancePolicy { lifetime_s: LIFETIME.as_secs() };
+        let authority = CertificateAuthority::generate(platform, "telemetry", policy)?;
+        let bundle = authority.issue(&SpiffeId::in_dc(platform, dc, Role::Telemetry), &[address])?;
+        let expected_peer = AllowedPeers::roles(&[Role::Telemetry]).within(dc);
+        let client =
+            http_client(&Identity::from_bundle(&bundle)?, expected_peer)?.connect_timeout(CONNECT_TIMEOUT);
+        let ca = Self { dir: dir.to_owned(), client: client.build().map_err(TelemetryError::Client)? };
+        bundle.write(&ca.identity())?;
+        let authority = dir.join("private.authority");
+        write(&authority, bundle.ca_certificate())?;
+        write(&ca.web(), &config::web(&ca.identity(), &authority).to_string())?;
+        Ok(ca)
+    }
+
+    /// PEM file with certificate, CA and key.
+    pub(crate) fn identity(&self) -> PathBuf {
+        self.dir.join("private.pem")
+    }
+
+    /// Web configuration that makes the child processes require this certificate.
+    pub(crate) fn web(&self) -> PathBuf {
+        self.dir.join("web.yml")
+    }
+}
+
+/// Atomically replaces a generated file.
+pub(crate) fn write(path: &Path, text: &str) -> Result<(), TelemetryError> {
+    files::write_atomically(path, text.as_bytes(), MODE_PUBLIC)
+        .map_err(|source| TelemetryError::File { path: path.to_owned(), source })
+}

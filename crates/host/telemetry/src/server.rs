@@ -1,0 +1,323 @@
+//! The collector's HTTP server: an authorizing proxy for Prometheus and Alertmanager, the log API, and
+//! `/metrics`.
+
+use std::future::Future;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::{Body, Bytes};
+use axum::extract::{Extension, Request, State};
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderName, Method, header};
+use axum::middleware::{self, Next};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{any, get, post};
+use dujiang_api::{Code, DcId, Problem};
+use dujiang_logs::Logs;
+use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
+use dujiang_service::http::{Limits, Server, problem_response};
+use dujiang_service::metrics::{self, MetricFamily};
+use jiff::Timestamp;
+use reqwest::Url;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+
+use crate::engine::Backend;
+use crate::engines::{Backends, QUERY_TIMEOUT, RETENTION_DAYS};
+use crate::inventory::{Inventory, RESOURCE_CACHE};
+use crate::options::{Options, TelemetryError};
+use crate::processes::Processes;
+use crate::{host, logs, slo};
+
+/// Connections are closed after an hour, so that peers present a current certificate.
+const LIMITS: Limits =
+    Limits { connections: 256, max_age: Some(Duration::from_secs(60 * 60)), ..Limits::DEFAULT };
+/// About ten times the size of a remote write request.
+const BODY_BYTES_MAX: usize = 4 << 20;
+/// Longer than Prometheus' query timeout, so that its error reaches the client.
+const PROXY_TIMEOUT: Duration = QUERY_TIMEOUT.saturating_add(Duration::from_secs(5));
+/// Remote write endpoint.
+const WRITE: &str = "/api/v1/write";
+/// URL-encoded Alertmanager filter `severity!="heartbeat"`.
+const NO_HEARTBEAT: &str = "filter=severity%21%3D%22heartbeat%22";
+/// Seconds of a day.
+const DAY: f64 = 24.0 * 60.0 * 60.0;
+/// Allowlist of read-only Prometheus endpoints that do not reveal its configuration.
+const READABLE: &[&str] = &[
+    "query",
+    "query_range",
+    "query_exemplars",
+    "format_query",
+    "labels",
+    "series",
+    "metadata",
+    "rules",
+    "alerts",
+    "status/buildinfo",
+];
+/// Proxied headers. `Accept-Encoding` is omitted because compression costs more than the query.
+const FORWARDED_HEADERS: [HeaderName; 4] = [
+    header::CONTENT_TYPE,
+    header::CONTENT_ENCODING,
+    HeaderName::from_static("x-prometheus-remote-write-version"),
+    header::RETRY_AFTER,
+];
+
+/// Backends of the HTTP server.
+#[derive(Debug, Clone)]
+pub(crate) struct Servers {
+    pub(crate) local: Backends,
+    /// The configured external query server.
+    pub(crate) external: watch::Receiver<Option<Backend>>,
+    pub(crate) logs: Logs,
+}
+
+#[derive(Debug, Clone)]
+struct App {
+    dc: DcId,
+    servers: Servers,
+    processes: Processes,
+    /// Path of the agent's resource cache.
+    cache: PathBuf,
+}
+
+/// Binds the listener and returns the server future. `dir` is the data center's directory.
+pub(crate) async fn listen(
+    options: &Options,
+    dir: &Path,
+    servers: Servers,
+) -> Result<impl Future<Output = ()> + Send + use<>, TelemetryError> {
+    let acceptor = Acceptor::new(&options.identity, AllowedPeers::any())?;
+    let bound = TcpListener::bind(options.listen).await;
+    let listener = bound.map_err(|source| TelemetryError::Listen { address: options.listen, source })?;
+    tracing::info!(address = %options.listen, "serving");
+    let agent = options.data.join("run").join(format!("agent-{}.json", options.dc));
+    let processes = Processes::new(dir.join("run"), agent);
+    let cache = dir.join(RESOURCE_CACHE);
+    let app = App { dc: options.dc.clone(), servers, processes, cache };
+    Ok(Server::new(router(app), LIMITS)
+        .serve(TlsListener::mutual(listener, acceptor), std::future::pending()))
+}
+
+fn router(app: App) -> Router {
+    let logs = app.servers.logs.router();
+    let logs = logs.layer(middleware::from_fn_with_state(app.dc.clone(), authorize_logs));
+    Router::new()
+        .route("/healthz", get(|| async { "ok\n" }))
+        .route("/readyz", get(|| async { "ok\n" }))
+        .route("/metrics", get(scrape))
+        .route("/metrics/self", get(|| async { metrics_response(vec![build_info()]) }))
+        .route(WRITE, post(write))
+        .route("/api/v1/{*what}", any(read))
+        .route("/api/v2/alerts", get(alerts))
+        .route("/api/v2/silences", get(get_silences).post(silence))
+        .route("/api/v2/silence/{id}", get(get_silences).delete(silence))
+        .with_state(app)
+        .merge(logs)
+        .fallback(|| async {
+            problem_response(&Problem::new(
+                Code::RouteUnknown,
+                "unknown path; use /api/v1/, /v1/logs or /metrics",
+            ))
+        })
+        .method_not_allowed_fallback(|| async { problem_response(&Problem::new(Code::MethodNotAllowed, "")) })
+}
+
+/// Serves host, process, log store and SLO metrics.
+async fn scrape(State(app): State<App>) -> Response {
+    let read = tokio::task::spawn_blocking(move || {
+        let mut metrics = vec![build_info()];
+        metrics.extend(host::collect());
+        metrics.extend(app.processes.collect());
+        metrics.extend(logs::collect(&app.servers.logs));
+        // The reconcile loop logs read errors.
+        metrics.extend(Inventory::read(&app.cache).ok().map(|inventory| slo::collect(&inventory)));
+        metrics
+    });
+    match read.await {
+        Ok(metrics) => metrics_response(metrics),
+        Err(error) => problem_response(&Problem::new(Code::Internal, error.to_string())),
+    }
+}
+
+fn build_info() -> MetricFamily {
+    let mut version =
+        MetricFamily::gauge("dujiang_telemetry_build_info", "Always 1; labeled with the version");
+    version.add(vec![("version", env!("CARGO_PKG_VERSION").to_owned())], 1.0);
+    version
+}
+
+fn metrics_response(metrics: Vec<MetricFamily>) -> Response {
+    match metrics::encode_text(metrics) {
+        Ok(text) => ([(header::CONTENT_TYPE, metrics::MEDIA_TYPE)], text).into_response(),
+        Err(error) => problem_response(&Problem::new(Code::Internal, error.to_string())),
+    }
+}
+
+/// Whether a path below `/api/v1/` is on the allowlist.
+fn is_readable(endpoint: &str) -> bool {
+    let label = endpoint.strip_prefix("label/").and_then(|rest| rest.strip_suffix("/values"));
+    READABLE.contains(&endpoint) || label.is_some_and(|name| !name.is_empty() && !name.contains('/'))
+}
+
+async fn read(State(app): State<App>, request: Request) -> Response {
+    let endpoint = request.uri().path().trim_start_matches("/api/v1/");
+    if !is_readable(endpoint) {
+        return problem_response(&Problem::new(
+            Code::RouteUnknown,
+            format!("the endpoint {endpoint} is not exposed"),
+        ));
+    }
+    if ![Method::GET, Method::HEAD, Method::POST].contains(request.method()) {
+        return problem_response(&Problem::new(Code::MethodNotAllowed, "use GET or POST"));
+    }
+    let (parts, body) = match buffer(request).await {
+        Ok(request) => request,
+        Err(rejection) => return rejection,
+    };
+    // Rules are always evaluated locally.
+    let is_local = ["rules", "alerts"].contains(&parts.uri.path().trim_start_matches("/api/v1/"));
+    let Servers { local, external, .. } = app.servers;
+    let external = external.borrow().clone().filter(|_| !is_local);
+    let start = start_time(parts.uri.query().unwrap_or_default())
+        .or_else(|| start_time(std::str::from_utf8(&body).ok()?));
+    let is_long_term = start.is_some_and(|start| start < now() - f64::from(RETENTION_DAYS) * DAY);
+    let local = if is_long_term { local.long_term } else { local.metrics };
+    proxy_with_fallback(external.into_iter().chain([local]).collect(), parts, body).await
+}
+
+/// The query's `start` or `time` parameter in Unix seconds.
+fn start_time(parameters: &str) -> Option<f64> {
+    let url = Url::parse(&format!("https://x/?{parameters}")).ok()?;
+    let time = url.query_pairs().find(|(name, _)| name == "start" || name == "time").map(|(_, time)| time)?;
+    let rfc3339 = || time.parse::<Timestamp>().map(|time| time.as_duration().as_secs_f64());
+    time.parse().or_else(|_| rfc3339()).ok()
+}
+
+fn now() -> f64 {
+    Timestamp::now().as_duration().as_secs_f64()
+}
+
+/// Lists alerts, excluding the heartbeat.
+async fn alerts(State(app): State<App>, mut request: Request) -> Response {
+    let query = request.uri().query().map(|query| format!("{query}&")).unwrap_or_default();
+    match format!("{}?{query}{NO_HEARTBEAT}", request.uri().path()).parse() {
+        Ok(uri) => *request.uri_mut() = uri,
+        Err(error) => return problem_response(&Problem::new(Code::RequestInvalid, error.to_string())),
+    }
+    proxy(app.servers.local.alerts, request).await
+}
+
+async fn get_silences(State(app): State<App>, request: Request) -> Response {
+    proxy(app.servers.local.alerts, request).await
+}
+
+/// Creates or deletes a silence. Control servers authorize users before proxying here.
+async fn silence(State(app): State<App>, Extension(peer): Extension<Peer>, request: Request) -> Response {
+    if ![Role::Control, Role::Operator].contains(&peer.name.role()) {
+        return problem_response(&Problem::new(
+            Code::Forbidden,
+            format!("{} may not change silences", peer.name),
+        ));
+    }
+    proxy(app.servers.local.alerts, request).await
+}
+
+/// Logs may contain customer data: only control servers and operators may read them, and only other
+/// collectors may write.
+async fn authorize_logs(
+    State(dc): State<DcId>,
+    Extension(peer): Extension<Peer>,
+    request: Request,
+    next: Next,
+) -> Response {
+    let allowed = if request.method().is_safe() {
+        [Role::Control, Role::Operator].contains(&peer.name.role())
+    } else {
+        is_peer_collector(&peer, &dc)
+    };
+    if allowed {
+        next.run(request).await
+    } else {
+        problem_response(&Problem::new(Code::Forbidden, format!("{} may not access logs", peer.name)))
+    }
+}
+
+fn is_peer_collector(peer: &Peer, dc: &DcId) -> bool {
+    peer.name.role() == Role::Telemetry && peer.name.dc() != Some(dc)
+}
+
+/// Accepts remote write from other data centers' collectors only.
+async fn write(State(app): State<App>, Extension(peer): Extension<Peer>, request: Request) -> Response {
+    if !is_peer_collector(&peer, &app.dc) {
+        return problem_response(&Problem::new(
+            Code::Forbidden,
+            format!("{} may not write metrics", peer.name),
+        ));
+    }
+    proxy(app.servers.local.metrics, request).await
+}
+
+async fn proxy(server: Backend, request: Request) -> Response {
+    match buffer(request).await {
+        Ok((parts, body)) => proxy_with_fallback(vec![server], parts, body).await,
+        Err(rejection) => rejection,
+    }
+}
+
+async fn buffer(request: Request) -> Result<(Parts, Bytes), Response> {
+    let (parts, body) = request.into_parts();
+    let body = axum::body::to_bytes(body, BODY_BYTES_MAX).await;
+    body.map(|body| (parts, body))
+        .map_err(|error| problem_response(&Problem::new(Code::RequestTooLarge, error.to_string())))
+}
+
+/// Proxies to the first backend that responds.
+async fn proxy_with_fallback(servers: Vec<Backend>, parts: Parts, body: Bytes) -> Response {
+    for Backend { client, base } in servers {
+        let request = client.request(parts.method.clone(), format!("{base}{}", parts.uri));
+        let request =
+            request.headers(forwarded_headers(&parts.headers)).body(body.clone()).timeout(PROXY_TIMEOUT);
+        match request.send().await {
+            Ok(response) => {
+                let (status, headers) = (response.status(), forwarded_headers(response.headers()));
+                return (status, headers, Body::from_stream(response.bytes_stream())).into_response();
+            }
+            Err(error) => tracing::warn!(%error, base, "the metrics backend is unreachable"),
+        }
+    }
+    problem_response(&Problem::new(
+        Code::MetricsUnavailable,
+        "Prometheus is unreachable; see the telemetry collector's log",
+    ))
+}
+
+fn forwarded_headers(headers: &HeaderMap) -> HeaderMap {
+    FORWARDED_HEADERS.iter().filter_map(|name| Some((name.clone(), headers.get(name)?.clone()))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn allows_only_read_endpoints() {
+        for endpoint in ["query", "query_range", "series", "label/dc/values", "alerts", "status/buildinfo"] {
+            assert!(is_readable(endpoint), "{endpoint}");
+        }
+        for endpoint in
+            ["write", "admin/tsdb/delete_series", "status/config", "label//values", "label/a/b/values", ""]
+        {
+            assert!(!is_readable(endpoint), "{endpoint}");
+        }
+    }
+
+    #[test]
+    fn parses_start_time() {
+        assert_eq!(start_time("query=up&start=1766000000.5&end=1766003600"), Some(1_766_000_000.5));
+        assert_eq!(start_time("query=up&time=2026-01-01T00%3A00%3A00Z"), Some(1_767_225_600.0));
+        assert_eq!(start_time("query=up"), None);
+        assert_eq!(start_time("start=yesterday"), None);
+    }
+}

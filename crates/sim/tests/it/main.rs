@@ -1,4 +1,0 @@
-//! Integration tests of `dujiang-sim`.
-
-mod planted;
-mod seeds;

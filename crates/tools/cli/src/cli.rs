@@ -1,0 +1,169 @@
+//! The command tree: registration, grouped help and dispatch.
+
+use std::ffi::OsString;
+use std::fmt::Write as _;
+use std::io::Write as _;
+use std::process::ExitCode;
+
+use clap::{CommandFactory as _, FromArgMatches as _};
+use dujiang_devcluster::Failure;
+
+use crate::commands;
+use crate::context::{Context, Globals};
+use crate::output::{self, Paint};
+
+const AFTER_HELP: &str = "\
+Examples:
+  dujiang up -f examples/two-regions.yaml --detach
+  dujiang status
+  dujiang move unit-1 --to chengdu-2
+  dujiang down
+
+Exit codes:
+  0  success
+  1  failure
+  2  invalid arguments or input; nothing was changed
+  3  rejected by a safety rule, or not confirmed
+  4  the platform is not running, or its control plane is unreachable
+
+Environment:
+  DUJIANG_DATA, DUJIANG_CONTROL, DUJIANG_IDENTITY  defaults of the global options
+  DUJIANG_LOG                                      log filter, e.g. dujiang_agent=debug,info
+  NO_COLOR                                         disables colors";
+
+/// Commands under this heading are hidden from help and completion.
+const INTERNAL: &str = "Internal";
+
+/// Defines `Command`, its dispatch and `HEADINGS` from groups of `Variant => module`.
+macro_rules! register {
+    ($($heading:tt { $($variant:ident => $module:ident,)+ })+) => {
+        #[derive(Debug, clap::Subcommand)]
+        enum Command {
+            $($(#[command(hide = $heading == INTERNAL)] $variant(commands::$module::Args),)+)+
+            /// Print a shell completion script
+            #[command(after_help = "Examples:\n  source <(dujiang completion bash)\n  dujiang completion zsh > _dujiang")]
+            Completion {
+                /// Target shell
+                shell: clap_complete::Shell,
+            },
+        }
+
+        /// The help heading of each variant, in declaration order.
+        const HEADINGS: &[(&str, &str)] = &[$($(($heading, stringify!($variant)),)+)+ ("Other", "Completion")];
+
+        fn dispatch(subcommand: &Command, context: &Context) -> Result<(), Failure> {
+            match subcommand {
+                $($(Command::$variant(args) => commands::$module::run(args, context),)+)+
+                Command::Completion { shell } => {
+                    let mut script = Vec::new();
+                    clap_complete::generate(*shell, &mut command(), "dujiang", &mut script);
+                    output::bytes(&script)
+                }
+            }
+        }
+    };
+}
+
+register! {
+    "Local cluster" {
+        Up => up,
+        Down => down,
+        Manifest => manifest,
+    }
+    "Resources" {
+        Get => get,
+        Describe => describe,
+        Apply => apply,
+        Diff => diff,
+        Delete => delete,
+        Wait => wait,
+        ApiResources => api_resources,
+    }
+    "Operations" {
+        Move => move_unit,
+        Operation => operation,
+        Approve => approve,
+        Reject => reject,
+        Unit => unit,
+        Db => db,
+        Datacenter => datacenter,
+        Store => store,
+    }
+    "Monitoring" {
+        Status => status,
+        Logs => logs,
+        Trace => trace,
+        Query => query,
+        Alerts => alerts,
+        Slo => slo,
+        Report => report,
+    }
+    "Drills and audit" {
+        Drill => drill,
+        Evidence => evidence,
+        Audit => audit,
+    }
+    "Access" {
+        Login => login,
+        Logout => logout,
+        User => user,
+        Operator => operator,
+        Token => token,
+        AppToken => app_token,
+    }
+    "Internal" {
+        Control => control,
+        Agent => agent,
+        Gateway => gateway,
+        Telemetry => telemetry,
+    }
+    "Other" {
+        Version => version,
+    }
+}
+
+/// Dujiang: a private cloud platform that runs applications active-active across data centers
+#[derive(Debug, clap::Parser)]
+#[command(name = "dujiang", version, after_help = AFTER_HELP, max_term_width = 100)]
+struct Cli {
+    #[command(subcommand)]
+    command: Command,
+    #[command(flatten)]
+    globals: Globals,
+}
+
+/// Builds the command tree. clap has no headings for subcommands, so the help template lists them itself.
+pub fn command() -> clap::Command {
+    let cli = Cli::command();
+    let (header, mut list, mut previous) = (*cli.get_styles().get_header(), String::new(), "");
+    for (subcommand, &(heading, _)) in cli.get_subcommands().zip(HEADINGS).filter(|(c, _)| !c.is_hide_set()) {
+        if std::mem::replace(&mut previous, heading) != heading {
+            let _ = writeln!(list, "\n{header}{heading}:{header:#}");
+        }
+        let _ =
+            writeln!(list, "  {:<14} {}", subcommand.get_name(), subcommand.get_about().unwrap_or_default());
+    }
+    cli.help_template(format!(
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n{list}\n{header}Global options:{header:#}\n{{options}}{{after-help}}"
+    ))
+}
+
+/// Parses the arguments, runs the command and prints any failure.
+pub fn main() -> ExitCode {
+    let args: Vec<OsString> = std::env::args_os().collect();
+    if let Some(exit_code) = commands::guard::run(&args) {
+        return exit_code;
+    }
+    let cli = Cli::from_arg_matches(&command().get_matches_from(args)).unwrap_or_else(|error| error.exit());
+    let Err(failure) = Context::new(cli.globals).and_then(|context| dispatch(&cli.command, &context)) else {
+        return ExitCode::SUCCESS;
+    };
+    let (paint, mut stderr) = (Paint::stderr(), std::io::stderr());
+    if !failure.message().is_empty() {
+        let _ = writeln!(stderr, "{} {failure}", paint.red("error:"));
+    }
+    if let Some(hint) = &failure.hint {
+        let _ = writeln!(stderr, "{} {hint}", paint.cyan("hint:"));
+    }
+    ExitCode::from(failure.exit_code)
+}

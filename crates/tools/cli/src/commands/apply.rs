@@ -1,0 +1,155 @@
+//! `dujiang apply`: creates or updates resources of any kind from documents or a platform manifest.
+
+use std::io::Read;
+use std::path::{Path, PathBuf};
+
+use dujiang_api::Code;
+use dujiang_client::{Client, Error, Precondition};
+use dujiang_devcluster::manifest::{Checks, Manifest};
+use dujiang_devcluster::{Failure, validate_batch};
+use serde_json::{Value, json};
+
+use crate::context::Context;
+use crate::output;
+use crate::resources::{ResourceFormat, discover, find_kind, name, text};
+
+const BYTES_MAX: u64 = 16 << 20;
+
+/// Create or update resources from a file
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+FILE is YAML or JSON: documents with apiVersion, kind, metadata and spec (separated by ---, or as a
+list), or a platform manifest, of which the data centers, applications and units are applied.
+The documents are validated together, then written in order. Each replaces the resource's whole
+spec. If metadata.revision is set, it must be current.
+
+Examples:
+  dujiang get unit unit-1 -o yaml > unit.yaml
+  dujiang apply -f unit.yaml
+  dujiang apply -f examples/two-regions.yaml --dry-run")]
+pub struct Args {
+    /// Input file, or - for standard input
+    #[arg(short, long, value_name = "FILE")]
+    filename: PathBuf,
+    /// Run admission on the server without storing anything
+    #[arg(long)]
+    dry_run: bool,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    output: ResourceFormat,
+}
+
+/// The effect of applying one document.
+pub(super) struct Change {
+    /// `plural/name`.
+    pub(super) key: String,
+    pub(super) old: Option<Value>,
+    pub(super) new: Value,
+}
+
+impl Change {
+    /// The fields that clients write, before and after the change.
+    pub(super) fn writable_fields(&self) -> [Value; 2] {
+        [self.old.as_ref().unwrap_or(&Value::Null), &self.new].map(|resource| {
+            let metadata =
+                ["labels", "owners", "finalizers"].map(|key| (key, resource["metadata"][key].clone()));
+            json!({"metadata": Value::from_iter(metadata), "spec": resource["spec"]})
+        })
+    }
+
+    fn verb(&self) -> &'static str {
+        match self.writable_fields() {
+            _ if self.old.is_none() => "created",
+            [old, new] if old == new => "unchanged",
+            _ => "configured",
+        }
+    }
+}
+
+/// Runs the command.
+pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    let (documents, mut written) = (read(&args.filename)?, Vec::new());
+    let suffix = if args.dry_run { " (dry run)" } else { "" };
+    context.block_on(apply(&context.client()?, documents, args.dry_run, |change| {
+        if args.output == ResourceFormat::Table {
+            // A closed pipe must not stop the remaining writes.
+            let _ = output::line(format_args!("{} {}{suffix}", change.key, change.verb()));
+        }
+        written.push(change.new);
+    }))?;
+    args.output.print(&written, || Ok(()))
+}
+
+/// Writes the documents in order and reports each change.
+pub(super) async fn apply(
+    client: &Client,
+    documents: Vec<Value>,
+    dry_run: bool,
+    mut report: impl FnMut(Change),
+) -> Result<(), Failure> {
+    let discovery = discover(client).await?;
+    let kinds = documents.iter().map(|document| find_kind(&discovery, &text(&document["kind"])));
+    let kinds = kinds.collect::<Result<Vec<_>, _>>()?;
+    if let Some(kind) = kinds.iter().find(|kind| !kind.writable) {
+        return Err(Failure::usage(format!("{} are read-only and cannot be applied", kind.plural)));
+    }
+    let validated = if documents.len() > 1 { validate_batch(client, &documents).await? } else { vec![None] };
+    let mut has_unstored_changes = false;
+    for ((document, kind), validated) in documents.iter().zip(kinds).zip(validated) {
+        let (resources, name) = (client.dynamic(&kind.plural), name(document));
+        let (key, old) = (format!("{}/{name}", kind.plural), resources.get_opt(name).await?);
+        let revision = document["metadata"]["revision"].as_u64().filter(|&revision| revision > 0);
+        let response =
+            resources.dry_run(dry_run).put(name, document, revision.map(Precondition::Revision)).await;
+        let new = match (response, validated) {
+            // In a dry run, the server does not see the earlier documents on which this one may depend.
+            (Err(Error::Problem(problem)), Some(new))
+                if has_unstored_changes && problem.code == Code::RequestInvalid =>
+            {
+                eprintln!(
+                    "note: {key} was validated only locally; without the earlier documents: {}",
+                    problem.detail
+                );
+                json!(new)
+            }
+            (response, _) => response?,
+        };
+        let change = Change { key, old, new };
+        has_unstored_changes |= dry_run && change.verb() != "unchanged";
+        report(change);
+    }
+    Ok(())
+}
+
+/// Reads the documents of a file, or of standard input for `-`.
+pub(super) fn read(file: &Path) -> Result<Vec<Value>, Failure> {
+    let invalid = |reason: &dyn std::fmt::Display| Failure::usage(format!("{}: {reason}", file.display()));
+    let input: Box<dyn Read> = if file == Path::new("-") {
+        Box::new(std::io::stdin())
+    } else {
+        Box::new(std::fs::File::open(file).map_err(|e| invalid(&e))?)
+    };
+    let source = std::io::read_to_string(input.take(BYTES_MAX + 1)).map_err(|e| invalid(&e))?;
+    if source.len() as u64 > BYTES_MAX {
+        return Err(invalid(&format_args!("larger than {BYTES_MAX} bytes")));
+    }
+    let options = serde_saphyr::options! { strict_booleans: true };
+    let mut documents = Vec::new();
+    for value in
+        serde_saphyr::from_multiple_with_options::<Value>(&source, options).map_err(|e| invalid(&e))?
+    {
+        match value {
+            Value::Array(items) => documents.extend(items),
+            _ if value.get("platform").is_some() => {
+                return Ok(Manifest::parse(file, &source, Checks::Portable)?.documents);
+            }
+            document => documents.push(document),
+        }
+    }
+    match documents.iter().position(|document| !document["kind"].is_string() || name(document).is_empty()) {
+        Some(index) => Err(invalid(&format_args!("document {} lacks `kind` or `metadata.name`", index + 1))
+            .hint("`dujiang get KIND NAME -o yaml` shows the format")),
+        None if documents.is_empty() => Err(invalid(&"no documents found")),
+        None => Ok(documents),
+    }
+}

@@ -1,0 +1,35 @@
+//! `dujiang approve`: the second person's step in a four-eyes approval.
+
+use dujiang_api::operation::Operation;
+use dujiang_devcluster::Failure;
+
+use crate::context::Context;
+use crate::operations::OperationArgs;
+use crate::progress::confirm;
+
+/// Approve and start an operation that another user has requested
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  dujiang approve force-promote-unit-1-0190f3")]
+pub struct Args {
+    #[command(flatten)]
+    target: OperationArgs,
+    /// Skip the confirmation
+    #[arg(long)]
+    yes: bool,
+}
+
+/// Runs the command.
+pub fn run(Args { target, yes }: &Args, context: &Context) -> Result<(), Failure> {
+    if !yes {
+        let Operation { spec, status, .. } = context.get(&format!("/v1/operations/{}", target.operation))?;
+        eprintln!("{} {}, requested by {}", spec.kind, spec.params, spec.requested_by);
+        for event in &status.events {
+            eprintln!("{}: {}", event.name, event.reason);
+        }
+        if status.approval.is_some_and(|approval| approval.data_loss.is_some()) {
+            eprintln!("WARNING: acknowledged commits may be lost.");
+        }
+        confirm("The operation starts immediately. Approve?")?;
+    }
+    target.send("approve", context)
+}

@@ -1,0 +1,219 @@
+//! `dujiang audit`: lists, exports and verifies the hash-chained audit log.
+
+use std::fs::File;
+use std::io::{BufRead as _, BufReader};
+use std::path::{Path, PathBuf};
+
+use dujiang_access::api::AuditPage;
+use dujiang_access::audit::{DONE, Entry, Head};
+use dujiang_access::cef;
+use dujiang_client::Method;
+use dujiang_devcluster::{Failure, VERSION};
+use dujiang_service::files;
+use serde_json::json;
+
+use crate::context::Context;
+use crate::output::{self, Format};
+use crate::table::{Cell, Table, Tone};
+
+const PAGE_SIZE: usize = 1_000;
+
+/// List, export and verify the audit log
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  dujiang audit list --user li
+  dujiang audit export audit.jsonl
+  dujiang audit verify audit.jsonl")]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// List the latest entries, newest first; -o json prints JSON lines
+    #[command(
+        after_help = "Examples:\n  dujiang audit list\n  dujiang audit list --action operations.approve --limit 5"
+    )]
+    List(List),
+    /// Export the retained entries, oldest first, one per line
+    ///
+    /// The platform retains the latest 10,000 entries, so export regularly. Consecutive exports can be
+    /// concatenated and verified as one chain.
+    #[command(
+        after_help = "Examples:\n  dujiang audit export audit.jsonl\n  dujiang audit export --after 1200 --format cef > /dev/tcp/siem/514"
+    )]
+    Export(Export),
+    /// Verify the hash chain; an exported file is verified offline
+    #[command(after_help = "Examples:\n  dujiang audit verify audit.jsonl\n  dujiang audit verify")]
+    Verify(Verify),
+}
+
+#[derive(Debug, clap::Args)]
+struct List {
+    /// Filter by user
+    #[arg(long)]
+    user: Option<String>,
+    /// Filter by action, e.g. operations.create
+    #[arg(long)]
+    action: Option<String>,
+    /// Filter by result: done, awaiting, started, or an error code such as identity.forbidden
+    #[arg(long)]
+    result: Option<String>,
+    /// Maximum number of entries
+    #[arg(long, default_value_t = 50, value_parser = clap::value_parser!(u16).range(1..=1000))]
+    limit: u16,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Format,
+}
+
+#[derive(Debug, clap::Args)]
+struct Export {
+    /// Export format
+    #[arg(long, value_enum, default_value_t)]
+    format: ExportFormat,
+    /// Export only entries after this sequence number
+    #[arg(long, value_name = "NUMBER", default_value_t = 0)]
+    after: u64,
+    /// Output file [default: standard output]
+    file: Option<PathBuf>,
+}
+
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, clap::ValueEnum)]
+enum ExportFormat {
+    /// JSON lines with all fields, as `verify` requires
+    #[default]
+    Jsonl,
+    /// Common Event Format in RFC 5424 syslog lines, for a SIEM
+    Cef,
+}
+
+#[derive(Debug, clap::Args)]
+struct Verify {
+    /// An exported file [default: the platform's audit log]
+    file: Option<PathBuf>,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Format,
+}
+
+/// Runs the command.
+pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    match &args.command {
+        Command::List(args) => list(args, context),
+        Command::Export(Export { format, after, file }) => {
+            let host = dujiang_service::proc::hostname();
+            let mut text = String::new();
+            for entry in fetch_all(context)?.iter().filter(|entry| entry.seq > *after) {
+                text += &match format {
+                    ExportFormat::Cef => cef::line(entry, &host, VERSION),
+                    ExportFormat::Jsonl => serde_json::to_string(entry)
+                        .map_err(|e| Failure::because("cannot encode an audit entry", &e))?,
+                };
+                text.push('\n');
+            }
+            let Some(file) = file else { return output::bytes(text.as_bytes()) };
+            std::path::absolute(file)
+                .and_then(|path| files::write_durably(&path, text.as_bytes(), files::MODE_SECRET))
+                .map_err(|e| Failure::because(format!("cannot write {}", file.display()), &e))?;
+            output::line(format_args!("exported {} entries to {}", text.lines().count(), file.display()))
+        }
+        Command::Verify(Verify { file, output }) => {
+            let entries = match file {
+                Some(file) => read(file)?,
+                None => fetch_all(context)?,
+            };
+            verify(&entries, *output)
+        }
+    }
+}
+
+fn list(args: &List, context: &Context) -> Result<(), Failure> {
+    let mut request =
+        context.client()?.request(Method::GET, "/v1/audit").query("limit", args.limit.to_string());
+    for (name, value) in [("user", &args.user), ("action", &args.action), ("result", &args.result)] {
+        if let Some(value) = value {
+            request = request.query(name, value);
+        }
+    }
+    let page: AuditPage = context.call(request.json())?;
+    match args.output {
+        Format::Json => page.items.iter().try_for_each(output::json_line),
+        Format::Table if page.items.is_empty() => output::line("no matching entries"),
+        Format::Table => table(&page.items).print(),
+    }
+}
+
+/// Fetches all retained entries, oldest first.
+fn fetch_all(context: &Context) -> Result<Vec<Entry>, Failure> {
+    let client = context.client()?;
+    context.block_on(async {
+        let mut entries = Vec::new();
+        let mut next = None;
+        loop {
+            let before = next.map(|next: u64| format!("&before={next}")).unwrap_or_default();
+            let page: AuditPage = client.get(&format!("/v1/audit?limit={PAGE_SIZE}{before}")).await?;
+            entries.extend(page.items);
+            next = page.next;
+            if next.is_none() {
+                entries.reverse();
+                return Ok(entries);
+            }
+        }
+    })
+}
+
+fn read(file: &Path) -> Result<Vec<Entry>, Failure> {
+    let read_error =
+        |e: &dyn std::error::Error| Failure::because(format!("cannot read {}", file.display()), e);
+    let lines = BufReader::new(File::open(file).map_err(|e| read_error(&e))?).lines();
+    let mut entries = Vec::new();
+    for (number, line) in lines.enumerate() {
+        let line = line.map_err(|e| read_error(&e))?;
+        let entry = serde_json::from_str(&line);
+        entries.push(entry.map_err(|e| {
+            Failure::because(format!("line {} of {} is not an audit entry", number + 1, file.display()), &e)
+        })?);
+    }
+    Ok(entries)
+}
+
+fn verify(entries: &[Entry], format: Format) -> Result<(), Failure> {
+    let mut head = Head::default();
+    for entry in entries {
+        head.verify_next(entry).map_err(|error| {
+            Failure::failed(error.to_string())
+                .hint("earlier entries are intact; compare with a previous export")
+        })?;
+    }
+    let first = entries.first().map(|entry| entry.seq);
+    match (format, first) {
+        (Format::Json, _) => output::json(
+            &json!({"entries": entries.len(), "first": first, "last": head.seq, "digest": head.digest}),
+        ),
+        (Format::Table, None) => output::line("the audit log is empty"),
+        (Format::Table, Some(first)) => output::line(format_args!(
+            "entries {first} to {} are intact; store the last digest elsewhere to detect later tampering:\n{}",
+            head.seq, head.digest
+        )),
+    }
+}
+
+fn table(entries: &[Entry]) -> Table {
+    let mut table = Table::new(&["SEQ", "TIME", "USER", "SOURCE", "ACTION", "OBJECT", "RESULT"]);
+    for entry in entries {
+        let tone = if entry.result == DONE { Tone::Plain } else { Tone::Warning };
+        table.row([
+            entry.seq.to_string().into(),
+            format!("{:.0}", entry.at).into(),
+            entry.user.as_str().into(),
+            entry.from.as_str().into(),
+            entry.action.as_str().into(),
+            entry.object.as_str().into(),
+            Cell::new(entry.result.as_str(), tone),
+        ]);
+    }
+    table
+}

@@ -1,0 +1,89 @@
+//! `dujiang control`: entry point of the control server (API server and controllers).
+
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use dujiang_api::DcId;
+use dujiang_api::protocol::PlatformSecret;
+use dujiang_apiserver::{Options, Trust};
+use dujiang_devcluster::data_dir::{ACCESS_FILE, OIDC_FILE, REDB_FILE};
+use dujiang_devcluster::{Failure, evidence_key};
+use dujiang_failover::Signing;
+use dujiang_pki::{CaDirectory, Identity, Role, SpiffeId};
+use dujiang_service::logging;
+
+use crate::context::Context;
+
+/// Run a control server (started by `up`)
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  dujiang control --data /var/lib/dujiang --listen 127.0.1.1:7000")]
+pub struct Args {
+    /// Server name, unique among the control servers
+    #[arg(long, default_value = "control")]
+    name: String,
+    /// The server's data center, if any
+    #[arg(long)]
+    dc: Option<DcId>,
+    /// Listen address of the API
+    #[arg(long, value_name = "ADDR")]
+    listen: SocketAddr,
+    /// Listen address of the console; must be loopback without a certificate [default: disabled]
+    #[arg(long, value_name = "ADDR")]
+    console: Option<SocketAddr>,
+    /// PEM file with the console's TLS certificate, chain and key [default: plain HTTP]
+    #[arg(long, value_name = "FILE", requires = "console")]
+    console_certificate: Option<PathBuf>,
+    /// Control store: redb:PATH or etcd:https://ADDRESS:PORT,... [default: redb in --data]
+    #[arg(long)]
+    store: Option<String>,
+}
+
+/// Returns the URL of the redb store in the data directory.
+fn default_store(context: &Context) -> Result<String, Failure> {
+    let file = context.data().join(REDB_FILE);
+    std::fs::create_dir_all(dujiang_service::files::parent(&file)).map_err(Failure::file("create", &file))?;
+    Ok(format!("redb:{}", file.display()))
+}
+
+/// Loads the platform's CAs and issues the server's own certificate.
+fn trust(args: &Args, context: &Context, secret: PlatformSecret) -> Result<Trust, dujiang_pki::Error> {
+    let dir = CaDirectory::of(context.data());
+    let ca = Arc::new(dir.platform()?);
+    let name = match &args.dc {
+        Some(dc) => SpiffeId::in_dc(ca.platform(), dc, Role::Control),
+        None => SpiffeId::control(ca.platform()),
+    };
+    let identity = Identity::from_ca(Arc::clone(&ca), &name, &[args.listen.ip()])?;
+    let [oidc_file, access_file] = [OIDC_FILE, ACCESS_FILE].map(|file| context.data().join(file));
+    let token_issuer = Arc::new(dir.token_issuer()?);
+    Ok(Trust { identity, ca, token_issuer, store_ca: Arc::new(dir.store()?), secret, oidc_file, access_file })
+}
+
+/// Runs the command.
+pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    logging::to_stderr();
+    logging::abort_on_panic();
+    let store = args.store.clone().map_or_else(|| default_store(context), Ok)?;
+    let file = context.data().join("secret");
+    let secret = std::fs::read_to_string(&file)
+        .map_err(|e| Failure::because(format!("cannot read the platform's secret {}", file.display()), &e))?;
+    let trust = trust(args, context, PlatformSecret(secret.trim().to_owned()))
+        .map_err(|e| Failure::because("cannot load the platform CA", &e))?;
+    let platform = trust.ca.platform().to_string();
+    let signing = Signing { key: evidence_key::load_or_generate(context.data(), None)?, platform };
+    let options = Options {
+        trust,
+        name: args.name.clone(),
+        listen: args.listen,
+        console: args.console,
+        certificate: args.console_certificate.clone(),
+        store,
+        timing: dujiang_unit::Timing::default(),
+    };
+    context.block_on(async {
+        dujiang_apiserver::serve(options, dujiang_failover::extensions(signing))
+            .await
+            .map_err(|e| Failure::because("the control server failed", &e))
+    })
+}

@@ -1,0 +1,186 @@
+//! `dujiang evidence`: lists, shows, exports and verifies signed reports.
+
+mod print;
+mod verify;
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use dujiang_devcluster::{Failure, evidence_key};
+use dujiang_drill::export_report;
+use dujiang_evidence::{Envelope, EvidenceList, html};
+use dujiang_service::files;
+
+use crate::context::Context;
+use crate::output::{self, Format, Paint};
+use crate::progress::Progress;
+
+pub use print::print;
+
+/// Show and verify the signed reports of moves, failovers and drills
+///
+/// A report contains the timeline per layer, the impact on clients and the checker's result. Reports are
+/// signed and hash-chained, so that modification or removal is detectable.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  dujiang evidence list
+  dujiang evidence show drill-20261123-0190f3 --html report.html
+  dujiang evidence verify                            all stored reports and their chain
+  dujiang evidence verify --key public.pem report.html")]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// List the stored reports, newest first
+    #[command(after_help = "Examples:\n  dujiang evidence list\n  dujiang evidence list -o json")]
+    List {
+        /// Output format
+        #[arg(short, long, value_enum, default_value_t)]
+        output: Format,
+    },
+    /// Show one report
+    #[command(after_help = "Examples:
+  dujiang evidence show failover-unit-1-7
+  dujiang evidence show failover-unit-1-7 -o json
+  dujiang evidence show failover-unit-1-7 --html report.html")]
+    Show {
+        /// The report ID
+        id: String,
+        /// Write a self-contained HTML page that embeds the signed report
+        #[arg(long, value_name = "FILE")]
+        html: Option<PathBuf>,
+        /// Output format
+        #[arg(short, long, value_enum, default_value_t)]
+        output: Format,
+    },
+    /// Verify the signatures of files, or the signatures and chain of all stored reports
+    #[command(after_help = "\
+Exits with 1 if verification fails. Without --key, the public keys in the data directory are trusted.
+An auditor passes the key obtained from `dujiang evidence key`.
+
+Examples:
+  dujiang evidence verify
+  dujiang evidence verify --key public.pem report.html report.json -o json")]
+    Verify {
+        /// Reports as JSON or HTML [default: all stored reports]
+        files: Vec<PathBuf>,
+        /// A trusted public key in PEM format; can be repeated
+        #[arg(long = "key", value_name = "FILE")]
+        keys: Vec<PathBuf>,
+        /// Output format
+        #[arg(short, long, value_enum, default_value_t)]
+        output: Format,
+    },
+    /// Export all reports as JSON and HTML
+    #[command(after_help = "Example:\n  dujiang evidence export /srv/audit/2026")]
+    Export {
+        /// Output directory; existing reports are not overwritten
+        dir: PathBuf,
+    },
+    /// Print the public key that verifies the reports
+    #[command(after_help = "Example:\n  dujiang evidence key > public.pem")]
+    Key {
+        /// Output format
+        #[arg(short, long, value_enum, default_value_t)]
+        output: Format,
+    },
+}
+
+/// Runs the command.
+pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    match &args.command {
+        Command::List { output } => list(context, *output),
+        Command::Show { id, html, output } => show(context, id, html.as_deref(), *output),
+        Command::Verify { files, keys, output } => {
+            verify::run(files, &trusted_keys(context, keys)?, || fetch_all(context), *output)
+        }
+        Command::Export { dir } => export(context, dir),
+        Command::Key { output } => key(context, *output),
+    }
+}
+
+fn list(context: &Context, format: Format) -> Result<(), Failure> {
+    let list: EvidenceList = context.get("/v1/evidence")?;
+    match format {
+        Format::Json => output::json(&list),
+        Format::Table if list.items.is_empty() => {
+            eprintln!("no reports yet: no move, failover or drill has finished");
+            Ok(())
+        }
+        Format::Table => print::table(&list.items).print(),
+    }
+}
+
+fn show(context: &Context, id: &str, page: Option<&Path>, format: Format) -> Result<(), Failure> {
+    let envelope: Envelope = context.get(&format!("/v1/evidence/{id}"))?;
+    if let Some(path) = page {
+        write_page(path, &envelope)?;
+        eprintln!("wrote {}", path.display());
+        return Ok(());
+    }
+    let report = envelope.read_unverified().map_err(|e| Failure::because("cannot decode the report", &e))?;
+    match format {
+        Format::Json => output::json(&report),
+        Format::Table => print(&report, Paint::stdout()),
+    }
+}
+
+fn export(context: &Context, dir: &Path) -> Result<(), Failure> {
+    std::fs::create_dir_all(dir)
+        .map_err(|e| Failure::because(format!("cannot create {}", dir.display()), &e))?;
+    let envelopes = fetch_all(context)?;
+    let mut written = 0;
+    for (id, envelope) in &envelopes {
+        if !dir.join(format!("{id}.json")).exists() {
+            export_report(dir, id, envelope)?;
+            written += 1;
+        }
+    }
+    output::line(format_args!("exported {written} of {} reports to {}", envelopes.len(), dir.display()))
+}
+
+fn key(context: &Context, format: Format) -> Result<(), Failure> {
+    let list: EvidenceList = context.get("/v1/evidence")?;
+    match format {
+        Format::Json => {
+            output::json(&BTreeMap::from([("key", &list.key), ("fingerprint", &list.fingerprint)]))
+        }
+        Format::Table => output::bytes(list.key.as_bytes()),
+    }
+}
+
+/// Fetches all stored reports by ID.
+fn fetch_all(context: &Context) -> Result<BTreeMap<String, Envelope>, Failure> {
+    let client = context.client()?;
+    let progress = Progress::new();
+    let envelopes = context.block_on(async {
+        let list: EvidenceList = client.get("/v1/evidence").await?;
+        let mut envelopes = BTreeMap::new();
+        for line in &list.items {
+            progress.update(format_args!("reading {} of {}", envelopes.len() + 1, list.items.len()));
+            // Retention may have deleted the report since it was listed.
+            if let Some(envelope) = client.get_opt(&format!("/v1/evidence/{}", line.id)).await? {
+                envelopes.insert(line.id.clone(), envelope);
+            }
+        }
+        Ok(envelopes)
+    });
+    progress.clear();
+    envelopes
+}
+
+fn write_page(path: &Path, envelope: &Envelope) -> Result<(), Failure> {
+    let page = html::page(envelope).map_err(|e| Failure::because("cannot render the report", &e))?;
+    files::write_atomically(path, page.as_bytes(), files::MODE_PUBLIC).map_err(Failure::file("write", path))
+}
+
+/// Loads the given public keys or, if there are none, those in the data directory.
+fn trusted_keys(context: &Context, keys: &[PathBuf]) -> Result<Vec<dujiang_evidence::PublicKey>, Failure> {
+    if keys.is_empty() {
+        return evidence_key::public_keys(context.data());
+    }
+    keys.iter().map(|path| evidence_key::read_public(path)).collect()
+}

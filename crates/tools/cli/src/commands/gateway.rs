@@ -1,0 +1,84 @@
+//! `dujiang gateway`: entry point of the gateway.
+
+use std::convert::Infallible;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::str::FromStr;
+
+use dujiang_api::DcId;
+use dujiang_api::loss::RESPONSES_FILE;
+use dujiang_devcluster::Failure;
+use dujiang_gateway::{AccessLog, Options};
+use dujiang_service::logging;
+
+use crate::context::Context;
+
+/// Run a data center's gateway (started by its agent)
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Example:
+  dujiang gateway --dc chengdu-1 --control https://127.0.1.1:7000 --listen 127.0.11.1:8080 --mesh 127.0.11.1:7200 \\
+    --admin 127.0.11.1:7201 --threads 1 --cache routing.json \\
+    --identity gateway.pem")]
+pub struct Args {
+    /// The data center
+    #[arg(long)]
+    dc: DcId,
+    /// Listen address for clients
+    #[arg(long, value_name = "ADDR")]
+    listen: SocketAddr,
+    /// PEM file with certificate, chain and key, selected by SNI; can be repeated. Other clients get the --identity certificate
+    #[arg(long = "certificate", value_name = "FILE")]
+    certificates: Vec<PathBuf>,
+    /// Serve clients without TLS
+    #[arg(long, conflicts_with = "certificates")]
+    plain_http: bool,
+    /// Listen address for the gateways of other data centers
+    #[arg(long, value_name = "ADDR")]
+    mesh: SocketAddr,
+    /// Listen address for health checks and metrics
+    #[arg(long, value_name = "ADDR")]
+    admin: SocketAddr,
+    /// Worker threads, each with its own listeners
+    #[arg(long, default_value_t = 1)]
+    threads: u16,
+    /// Cache file for the routing table
+    #[arg(long, value_name = "FILE")]
+    cache: PathBuf,
+    /// Access log destination: stdout, off, or a file
+    #[arg(long, value_name = "DEST", default_value = "stdout")]
+    access_log: AccessLogArg,
+}
+
+/// The value of `--access-log`.
+#[derive(Debug, Clone)]
+struct AccessLogArg(AccessLog);
+
+impl FromStr for AccessLogArg {
+    type Err = Infallible;
+    fn from_str(word: &str) -> Result<Self, Infallible> {
+        Ok(Self(match word {
+            "stdout" => AccessLog::Stdout,
+            "off" => AccessLog::Off,
+            file => AccessLog::File(file.into()),
+        }))
+    }
+}
+
+/// Runs the command.
+pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    logging::to_stderr();
+    let default_certificate = context.identity().filter(|_| !args.plain_http).map(PathBuf::from);
+    let options = Options {
+        certificates: args.certificates.iter().cloned().chain(default_certificate).collect(),
+        control: context.required_controls()?,
+        listen: args.listen,
+        mesh: args.mesh,
+        admin: args.admin,
+        threads: usize::from(args.threads),
+        access_log: args.access_log.0.clone(),
+        response_journal: Some(args.cache.with_file_name(RESPONSES_FILE)),
+        ..Options::new(args.dc.clone(), context.required_identity()?, args.cache.clone())
+    };
+    dujiang_gateway::run(options).map_err(|e| Failure::because("the gateway failed", &e))
+}

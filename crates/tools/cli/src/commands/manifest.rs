@@ -1,0 +1,57 @@
+//! `dujiang manifest check`: validates a platform manifest offline.
+
+use std::path::PathBuf;
+
+use dujiang_devcluster::Failure;
+use dujiang_devcluster::manifest::{Checks, Manifest};
+use serde_json::json;
+
+use crate::context::Context;
+use crate::output::{self, Format};
+
+/// Validate a platform manifest
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  dujiang manifest check examples/two-regions.yaml")]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Report a manifest's errors with their lines; exits with 2 if there are any
+    #[command(
+        after_help = "Example:\n  dujiang manifest check examples/two-regions.yaml -o json | jq '.errors[]'"
+    )]
+    Check {
+        /// The manifest
+        file: PathBuf,
+        /// Output format
+        #[arg(short, long, value_enum, default_value_t)]
+        output: Format,
+    },
+}
+
+/// Runs the command.
+pub fn run(args: &Args, _: &Context) -> Result<(), Failure> {
+    let Command::Check { file, output } = &args.command;
+    let (result, file) = (Manifest::read(file, Checks::Strict), file.display().to_string());
+    if let (Err(invalid), Format::Json) = (&result, output) {
+        output::json(&json!({"file": file, "errors": invalid.errors}))?;
+        return Err(Failure::silent(2));
+    }
+    let Manifest { platform, data_centers, applications, units, documents, .. } = result?;
+    match output {
+        Format::Table => {
+            output::line(format_args!("{file} is valid: {platform}, {} resources", documents.len()))
+        }
+        Format::Json => output::json(&json!({
+            "file": file,
+            "platform": platform,
+            "data_centers": data_centers.keys().collect::<Vec<_>>(),
+            "applications": applications.keys().collect::<Vec<_>>(),
+            "units": units.keys().collect::<Vec<_>>(),
+            "errors": [],
+        })),
+    }
+}

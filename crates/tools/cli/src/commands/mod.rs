@@ -1,0 +1,45 @@
+//! One module per command, registered in `cli.rs`. Each has a clap `Args` struct, whose doc comment is the help text,
+//! and `pub fn run(args: &Args, context: &Context) -> Result<(), Failure>`.
+
+pub mod agent;
+pub mod alerts;
+pub mod api_resources;
+pub mod app_token;
+pub mod apply;
+pub mod approve;
+pub mod audit;
+pub mod control;
+pub mod datacenter;
+pub mod db;
+pub mod delete;
+pub mod describe;
+pub mod diff;
+pub mod down;
+pub mod drill;
+pub mod evidence;
+pub mod gateway;
+pub mod get;
+pub mod guard;
+pub mod log_search;
+pub mod login;
+pub mod logout;
+pub mod logs;
+pub mod manifest;
+pub mod move_unit;
+pub mod operation;
+pub mod operator;
+pub mod query;
+pub mod reject;
+pub mod report;
+pub mod slo;
+pub mod status;
+pub mod store;
+pub mod telemetry;
+pub mod token;
+pub mod trace;
+pub mod unit;
+pub mod up;
+pub mod user;
+pub mod user_token;
+pub mod version;
+pub mod wait;

@@ -1,0 +1,59 @@
+//! `dujiang telemetry`: entry point of the telemetry collector.
+
+use std::net::{IpAddr, SocketAddr};
+
+use dujiang_api::DcId;
+use dujiang_devcluster::Failure;
+use dujiang_service::logging;
+use dujiang_telemetry::{LONG_TERM_INTERVAL, Options};
+
+use super::agent::parse_member;
+use crate::context::{Context, shutdown_signal};
+
+/// Run a data center's telemetry collector (started by its agent)
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Scrapes the data center's processes every 10 s, replicates the metrics to the other collectors,
+and serves the Prometheus HTTP API over mutual TLS.
+
+Example:
+  dujiang telemetry --dc chengdu-1 --control https://127.0.1.1:7000 --listen 127.0.11.1:7300 \\
+    --identity telemetry.pem")]
+pub struct Args {
+    /// The data center
+    #[arg(long)]
+    dc: DcId,
+    /// Listen address; Prometheus and Alertmanager use the next four ports
+    #[arg(long, value_name = "ADDR")]
+    listen: SocketAddr,
+    /// An etcd member's data center and address; repeat for each member
+    #[arg(long = "member", value_name = "DC=IP", value_parser = parse_member)]
+    members: Vec<(DcId, IpAddr)>,
+}
+
+/// Runs the command.
+pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    logging::to_stderr();
+    logging::abort_on_panic();
+    let identity_file = context.identity().map(ToOwned::to_owned).unwrap_or_default();
+    let options = Options {
+        dc: args.dc.clone(),
+        data: context.data().to_owned(),
+        identity: context.required_identity()?,
+        identity_file,
+        control: context.required_controls()?.iter().map(|url| address(url)).collect::<Result<_, _>>()?,
+        members: args.members.iter().cloned().collect(),
+        listen: args.listen,
+        long_term_interval: LONG_TERM_INTERVAL,
+    };
+    context.block_on(async {
+        let shutdown = shutdown_signal()?;
+        let result = dujiang_telemetry::run(options, shutdown).await;
+        result.map_err(|e| Failure::because("the telemetry collector failed", &e))
+    })
+}
+
+fn address(url: &str) -> Result<SocketAddr, Failure> {
+    let host = url.trim_start_matches("https://").trim_end_matches('/');
+    host.parse().map_err(|e| Failure::usage(format!("--control {url}: {e}")))
+}

@@ -1,0 +1,155 @@
+//! `dujiang token`: manages the single-use tokens with which hosts join.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use dujiang_api::DcId;
+use dujiang_api::join::{JoinToken, JoinTokenList, JoinTokenRequest, JoinTokenResponse};
+use dujiang_client::{Client, Method};
+use dujiang_devcluster::Failure;
+use dujiang_pki::{Bundle, SigningRequest};
+use jiff::Timestamp;
+use serde_json::json;
+
+use crate::context::Context;
+use crate::format::parse_duration;
+use crate::output::{self, Format};
+use crate::table::{Cell, Table, Tone};
+use crate::token;
+
+/// Manage join tokens for new hosts
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  dujiang token create --dc chengdu-1 --out chengdu-1.token
+  dujiang token list
+  dujiang token delete t-0190f3b2a1c4")]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    Create(Create),
+    List(List),
+    Delete(Delete),
+}
+
+/// Create a join token for a data center's agent
+///
+/// Keep the token secret: its first user becomes the data center's agent. It works once, before it expires,
+/// and only while the data center has no reporting agent. If the platform has an approver, it also requires
+/// approval. The private key is generated locally. The token includes the platform's CA certificate.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  dujiang token create --dc chengdu-1 --out chengdu-1.token
+  dujiang token create --dc chengdu-1 --ttl 10m | ssh new-machine 'umask 077; cat > /root/chengdu-1.token'
+  dujiang agent --dc chengdu-1 --control https://127.0.1.1:7000 --join /root/chengdu-1.token   on the new host")]
+struct Create {
+    /// The data center
+    #[arg(long)]
+    dc: DcId,
+    /// Lifetime of the token
+    #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_duration)]
+    ttl: Duration,
+    /// Output file, created with mode 0600; must not exist [default: standard output]
+    #[arg(long, value_name = "FILE")]
+    out: Option<PathBuf>,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Format,
+}
+
+/// List recent join tokens and whether they were used
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  dujiang token list")]
+struct List {
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Format,
+}
+
+/// Revoke a join token
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  dujiang token delete t-0190f3b2a1c4")]
+struct Delete {
+    /// The token ID
+    id: String,
+}
+
+/// Runs the command.
+pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    let client = context.client()?;
+    match &args.command {
+        Command::Create(args) => create(args, context, &client),
+        Command::List(args) => {
+            let list: JoinTokenList = context.call(client.get("/v1/tokens"))?;
+            match args.output {
+                Format::Json => output::json(&list),
+                Format::Table if list.items.is_empty() => output::line("no join tokens"),
+                Format::Table => table(&list.items, Timestamp::now()).print(),
+            }
+        }
+        Command::Delete(args) => {
+            context.call(client.request(Method::DELETE, &format!("/v1/tokens/{}", args.id)).send())?;
+            output::line(format_args!("{} deleted", args.id))
+        }
+    }
+}
+
+fn create(args: &Create, context: &Context, client: &Client) -> Result<(), Failure> {
+    if let Some(out) = args.out.as_ref().filter(|out| out.exists()) {
+        return Err(Failure::usage(format!("{} already exists", out.display()))
+            .hint("choose another file with --out"));
+    }
+    let pki_error = |error: dujiang_pki::Error| Failure::because("cannot create the token", &error);
+    let key = SigningRequest::new().map_err(pki_error)?;
+    let ttl_s = u32::try_from(args.ttl.as_secs()).unwrap_or(u32::MAX);
+    let request = JoinTokenRequest { dc: args.dc.clone(), ttl_s, request: key.pem().to_owned() };
+    let reply: JoinTokenResponse = context.call(client.post("/v1/tokens", &request))?;
+    let bundle = Bundle::from_response(&key, reply.certificate.certificate, reply.certificate.ca_certificate);
+    let secret = bundle.and_then(dujiang_pki::JoinToken::new).map_err(pki_error)?;
+    if let Some(out) = &args.out {
+        token::write(&secret, out)?;
+    }
+    let JoinToken { id, dc, expires_at, pending_approval: awaits, .. } = &reply.token;
+    if let Some(operation) = awaits {
+        eprintln!("the token requires approval by another user: dujiang approve {operation}");
+    }
+    match (args.output, &args.out) {
+        (Format::Json, Some(out)) => output::json(&json!({"token": reply.token, "file": out})),
+        (Format::Json, None) => output::json(&json!({"token": reply.token, "secret": secret.to_line()})),
+        (Format::Table, Some(out)) => output::line(format_args!(
+            "{id} admits one agent for {dc} until {expires_at:.0}: {}",
+            out.display()
+        )),
+        // Only the token goes to standard output, so that it can be piped.
+        (Format::Table, None) => {
+            eprintln!("{id} admits one agent for {dc} until {expires_at:.0}");
+            output::line(secret.to_line())
+        }
+    }
+}
+
+fn table(tokens: &[JoinToken], now: Timestamp) -> Table {
+    let mut table = Table::new(&["TOKEN", "DATA CENTER", "CREATED BY", "CREATED", "EXPIRES", "USED"]);
+    for token in tokens {
+        let used = match &token.used {
+            Some(used) => Cell::new(format!("{:.0}", used.at), Tone::Good),
+            None if token.expires_at <= now => Cell::new("expired", Tone::Plain),
+            None if token.pending_approval.is_some() => Cell::new("awaiting approval", Tone::Warning),
+            None => Cell::new("unused", Tone::Warning),
+        };
+        table.row([
+            token.id.as_str().into(),
+            token.dc.as_str().into(),
+            token.created_by.as_str().into(),
+            format!("{:.0}", token.created_at).into(),
+            format!("{:.0}", token.expires_at).into(),
+            used,
+        ]);
+    }
+    table
+}

@@ -1,0 +1,73 @@
+//! `dujiang unit losses`: prints the records that a unit lost in forced promotions.
+
+use dujiang_api::UnitId;
+use dujiang_api::unit::UnitSpec;
+use dujiang_devcluster::Failure;
+use dujiang_drill::environment::Environment;
+use dujiang_drill::losses::LossReport;
+
+use crate::context::Context;
+use crate::output;
+use crate::table::Table;
+
+/// List the records lost in forced promotions, whether each was acknowledged, and the proposed action
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+A former primary with diverged WAL writes a loss manifest before it is rewound. This command decodes the manifests with the
+application's loss decoder and compares them with the gateways' response journals and the current primary. An interval whose
+commits can be neither proven replicated nor listed is reported as unknown. Needs the platform's data directory.
+
+Examples:
+  dujiang unit losses unit-1
+  dujiang unit losses unit-1 -o csv > losses.csv")]
+pub(super) struct Args {
+    /// The unit
+    unit: UnitId,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Format,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
+enum Format {
+    #[default]
+    Table,
+    Json,
+    Csv,
+}
+
+pub(super) fn run(Args { unit, output: format }: &Args, context: &Context) -> Result<(), Failure> {
+    let environment = Environment::of_unit(context.data(), unit)?;
+    let resource =
+        context.block_on(async { Ok(context.client()?.resources::<UnitSpec>().get(unit.as_str()).await?) });
+    let unverified = resource.as_ref().map_or(&[][..], |unit| &unit.status.unverified);
+    let mut report = context.block_on(LossReport::read(&environment, unit, unverified))?;
+    report
+        .unknown
+        .extend(resource.err().map(|failure| format!("cannot read the unit: {}", failure.message())));
+    for reason in &report.unknown {
+        match format {
+            Format::Table => output::line(format_args!("unknown: {reason}"))?,
+            Format::Json | Format::Csv => eprintln!("unknown: {reason}"),
+        }
+    }
+    match format {
+        Format::Json => output::json(&report),
+        Format::Csv => {
+            output::bytes(&report.to_csv().map_err(|e| Failure::because("cannot encode CSV", &e))?)
+        }
+        Format::Table if report.lost.is_empty() && report.unknown.is_empty() => {
+            output::line(format_args!("no data loss in {unit}"))
+        }
+        Format::Table if report.lost.is_empty() => Ok(()),
+        Format::Table => {
+            let mut rows = report.rows();
+            let headings: Vec<_> = rows.remove(0).iter().map(|name| name.to_uppercase()).collect();
+            let mut table = Table::new(&headings.iter().map(String::as_str).collect::<Vec<_>>());
+            for row in rows {
+                table.row(row.into_iter().map(Into::into));
+            }
+            table.print()
+        }
+    }
+}

@@ -1,0 +1,211 @@
+//! `dujiang up`: runs the local platform's supervisor in the foreground or as a background process.
+
+mod report;
+
+use std::convert::Infallible;
+use std::io::{BufRead as _, BufReader};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
+use std::time::Instant;
+
+use dujiang_devcluster::data_dir::{MANIFEST_FILE, SUPERVISOR_LOG};
+use dujiang_devcluster::manifest::Manifest;
+use dujiang_devcluster::supervisor::{Options, Reporter as _, STOPPING, Supervisor, first_user, readiness};
+use dujiang_devcluster::{Failure, RunState, VERSION};
+use tokio::signal::unix::{SignalKind, signal};
+
+use self::report::{Message, Output, Summary};
+use super::status;
+use crate::context::{Context, shutdown_signal};
+use crate::output::{self, Format, Paint};
+use crate::progress::Progress;
+
+/// Start a complete platform on this machine
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Waits until every unit serves, runs the applications' smoke tests, prints the URLs and shows a live
+status. Ctrl-C stops the platform gracefully. The next `up` resumes with the same data, also after a
+crash.
+
+Only the fields that changed in the manifest since the last `up` are applied, and each is printed.
+Changes made with `dujiang apply` or in the console are preserved.
+
+Examples:
+  dujiang up -f examples/two-regions.yaml
+  dujiang up -f examples/two-regions.yaml --ha --detach
+  dujiang up                                 resumes with the last manifest")]
+pub struct Args {
+    /// The manifest [default: the one applied last]
+    #[arg(short = 'f', long = "filename", value_name = "MANIFEST")]
+    manifest: Option<PathBuf>,
+    /// Run a control server and an etcd member in each data center; later runs remember this
+    #[arg(long)]
+    ha: bool,
+    /// Return once the platform is ready, and keep it running until `dujiang down`
+    #[arg(short, long)]
+    detach: bool,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Format,
+    /// Run as the background process of --detach
+    #[arg(long, hide = true, conflicts_with = "detach")]
+    supervise: bool,
+}
+
+/// Runs the command.
+pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    let options = Options { manifest: args.manifest.clone(), data: context.data().to_owned(), ha: args.ha };
+    if args.supervise {
+        // Leave the terminal's session. This fails only for a process group leader, which a new child is not.
+        let _ = nix::unistd::setsid();
+        let result = context.block_on(supervise(&options, &Output::Pipe));
+        Output::Pipe.send(&Message::Exited(result));
+        return Ok(());
+    }
+    let terminal = Output::Terminal(Progress::new(), args.output);
+    let started = if args.detach {
+        detach(&options, &terminal)
+    } else {
+        context.block_on(supervise(&options, &terminal))
+    };
+    drop(terminal);
+    if !started? {
+        show_running(args, context)?;
+    } else if !args.detach && args.output == Format::Table {
+        output::line(format_args!("platform stopped; its data remains in {}", options.data.display()))?;
+    }
+    Ok(())
+}
+
+/// Runs the platform until a signal arrives. Returns false if another supervisor is running it.
+async fn supervise(options: &Options, output: &Output) -> Result<bool, Failure> {
+    let (started, shutdown) = (Instant::now(), shutdown_signal()?);
+    let mut hangup =
+        signal(SignalKind::hangup()).map_err(|e| Failure::because("cannot handle SIGHUP", &e))?;
+    let Some(supervisor) = Supervisor::new(options).await? else { return Ok(false) };
+    let result = tokio::select! {
+        Err(failure) = Box::pin(serve(&supervisor, started, output)) => {
+            tracing::error!(%failure, "startup failed");
+            Err(failure)
+        }
+        () = shutdown => Ok(()),
+        _ = hangup.recv() => Ok(()),
+    };
+    output.progress(STOPPING);
+    result.and(supervisor.stop().await).map(|()| true)
+}
+
+async fn serve(supervisor: &Supervisor, started: Instant, output: &Output) -> Result<Infallible, Failure> {
+    let manifest = supervisor.start(output).await?;
+    let report = async {
+        output.send(&match supervisor.wait_until_serving(&manifest, output).await {
+            Ok(()) => Message::Ready(Box::new(summarize(supervisor, &manifest, started).await)),
+            Err(reason) => Message::NotReady(reason),
+        });
+        output.show_status(&supervisor.client).await
+    };
+    tokio::select! {
+        never = report => Ok(never),
+        never = supervisor.maintain() => Ok(never),
+        never = dujiang_drill::run_requested(&supervisor.client, supervisor.data.path()) => Ok(never),
+    }
+}
+
+/// Runs the smoke tests and creates the first user.
+async fn summarize(
+    Supervisor { client, data, .. }: &Supervisor,
+    manifest: &Manifest,
+    started: Instant,
+) -> Summary {
+    let elapsed_ms = || u64::try_from(started.elapsed().as_millis()).unwrap_or(u64::MAX);
+    let serving_ms = elapsed_ms();
+    tracing::info!(serving_ms, "the platform is ready");
+    let smoke_test = dujiang_drill::smoke_test(&manifest.applications, data.path()).await;
+    let smoke_test = smoke_test.inspect_err(|error| tracing::error!(%error, "the smoke test failed"));
+    let smoke_test_ms = elapsed_ms();
+    let first_user = first_user::create(client, manifest.access.production).await;
+    let first_user = first_user.inspect_err(|error| tracing::error!(%error, "cannot create the first user"));
+    Summary {
+        platform: manifest.platform.to_string(),
+        data_centers: manifest.data_centers.len(),
+        units: manifest.units.len(),
+        control: client.endpoints().join(" "),
+        console: manifest.console_urls(),
+        first_user: first_user.ok().flatten(),
+        gateways: manifest
+            .data_centers
+            .iter()
+            .map(|(dc, spec)| (dc.to_string(), spec.gateway_url()))
+            .collect(),
+        data: data.path().to_owned(),
+        serving_ms,
+        smoke_test_error: smoke_test.as_ref().err().map(ToString::to_string),
+        smoke_test: smoke_test.ok().flatten(),
+        smoke_test_ms,
+    }
+}
+
+/// Starts a background supervisor and relays its messages until it is ready. Returns false if one is already running.
+fn detach(options: &Options, terminal: &Output) -> Result<bool, Failure> {
+    let spawn = || {
+        let mut command = Command::new(std::env::current_exe()?);
+        command.args(["up", "--supervise", "--data"]).arg(&options.data).args(options.ha.then_some("--ha"));
+        if let Some(manifest) = &options.manifest {
+            command.arg("-f").arg(std::path::absolute(manifest)?);
+        }
+        command.current_dir("/").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()
+    };
+    let pipe = spawn().map_err(|e| Failure::because("cannot start the supervisor", &e))?.stdout;
+    let lines = pipe.into_iter().flat_map(|pipe| BufReader::new(pipe).lines().map_while(Result::ok));
+    for message in lines.filter_map(|line| serde_json::from_str(&line).ok()) {
+        terminal.send(&message);
+        match message {
+            Message::Progress(_) | Message::Note(_) | Message::Exited(Ok(true)) => {}
+            Message::Ready(summary) => {
+                return summary.smoke_test_error.map(Failure::failed).map_or(Ok(true), Err);
+            }
+            Message::NotReady(_) => {
+                return Err(Failure::silent(1).hint("see `dujiang status` and `dujiang logs`"));
+            }
+            Message::Exited(result) => return result,
+        }
+    }
+    Err(Failure::failed("the supervisor exited during startup")
+        .hint(format!("see {}", options.data.join(SUPERVISOR_LOG).display())))
+}
+
+/// Waits for a platform that another `up` has started, and prints its status.
+fn show_running(args: &Args, context: &Context) -> Result<(), Failure> {
+    let data = context.data().display();
+    let Some(RunState { platform, supervisor, version, control, .. }) = RunState::find(context.data())?
+    else {
+        return Err(Failure::failed(format!("the platform in {data} is starting or stopping"))
+            .hint("try again shortly"));
+    };
+    eprintln!("{platform} is already running in {data} (supervisor process {supervisor})");
+    if version != VERSION {
+        eprintln!("it runs version {version}; to switch to {VERSION}, run `dujiang down` and `dujiang up`");
+    }
+    let applied = std::fs::read(context.data().join(MANIFEST_FILE)).ok();
+    if let Some(file) = args.manifest.as_ref().filter(|file| std::fs::read(file).ok() != applied) {
+        eprintln!(
+            "it uses another manifest; to switch, run `dujiang down` and `dujiang up -f {}`",
+            file.display()
+        );
+    }
+    let client = dujiang_client::Client::new(&control, &context.operator()?)?;
+    let status = context.block_on(async {
+        let progress = Progress::new();
+        let ready =
+            readiness::wait(&client, readiness::SERVING_TIMEOUT, |m| progress.update(m), readiness::starting);
+        ready.await.map_err(|reason| {
+            Failure::failed(format!("the platform is not ready: {reason}"))
+                .hint("see `dujiang status` and `dujiang logs`")
+        })
+    })?;
+    eprintln!("{}", first_user::PASSWORD_HINT);
+    match args.output {
+        Format::Json => output::json(&status),
+        Format::Table => output::bytes(status::render(&status, false, Paint::stdout()).as_bytes()),
+    }
+}

@@ -1,0 +1,132 @@
+//! The global options, and the API client and async runtime that commands derive from them.
+
+use std::path::{Path, PathBuf};
+
+use dujiang_client::Client;
+use dujiang_devcluster::{Failure, RunState, operator_file};
+use dujiang_pki::Identity;
+use serde::de::DeserializeOwned;
+use tokio::runtime::Builder;
+
+use crate::login::Login;
+
+/// Options that every command accepts.
+#[derive(Debug, clap::Args)]
+#[command(next_help_heading = "Global options")]
+pub struct Globals {
+    /// Data directory [default: /var/lib/dujiang for root, else ~/.local/share/dujiang]
+    #[arg(long, global = true, env = "DUJIANG_DATA", value_name = "DIR", hide_env = true)]
+    data: Option<PathBuf>,
+    /// Control server URLs, comma-separated [default: those of the platform in --data]
+    #[arg(
+        long,
+        global = true,
+        env = "DUJIANG_CONTROL",
+        value_name = "URL",
+        hide_env = true,
+        value_delimiter = ','
+    )]
+    control: Vec<String>,
+    /// PEM file with the client certificate and key [default: operator.pem in --data]
+    #[arg(long, global = true, env = "DUJIANG_IDENTITY", value_name = "FILE", hide_env = true)]
+    identity: Option<PathBuf>,
+}
+
+/// The resolved global options.
+#[derive(Debug)]
+pub struct Context {
+    data: PathBuf,
+    globals: Globals,
+}
+
+impl Context {
+    /// Resolves the data directory without creating it.
+    pub fn new(globals: Globals) -> Result<Self, Failure> {
+        let data = dujiang_devcluster::data_dir::locate(globals.data.as_deref())?;
+        Ok(Self { data, globals })
+    }
+
+    /// The absolute path of the data directory, which need not exist.
+    pub fn data(&self) -> &Path {
+        &self.data
+    }
+
+    /// The value of `--identity`.
+    pub fn identity(&self) -> Option<&Path> {
+        self.globals.identity.as_deref()
+    }
+
+    /// Loads `--identity`, which server processes require.
+    pub fn required_identity(&self) -> Result<Identity, Failure> {
+        self.identity().ok_or_else(|| Failure::usage("--identity FILE is required"))?;
+        self.operator()
+    }
+
+    /// The value of `--control`, which server processes require.
+    pub fn required_controls(&self) -> Result<Vec<String>, Failure> {
+        let urls = Some(self.globals.control.clone()).filter(|urls| !urls.is_empty());
+        urls.ok_or_else(|| Failure::usage("--control URL is required"))
+    }
+
+    /// Loads `--identity` or the local operator's certificate.
+    pub fn operator(&self) -> Result<Identity, Failure> {
+        Identity::from_file(self.identity().unwrap_or(&operator_file(&self.data))).map_err(|error| {
+            Failure::because("cannot load the identity", &error).hint(
+                "pass your certificate with --identity FILE, or run this as the user who runs the platform",
+            )
+        })
+    }
+
+    /// A client for the stored login, or [`Self::local_client`] if there is none or a global option is set.
+    pub fn client(&self) -> Result<Client, Failure> {
+        match &self.globals {
+            Globals { data: None, identity: None, control } if control.is_empty() => {
+                Login::find()?.map_or_else(|| self.local_client(), |login| login.client())
+            }
+            _ => self.local_client(),
+        }
+    }
+
+    /// A client with a certificate, for `--control` or the platform in the data directory.
+    pub fn local_client(&self) -> Result<Client, Failure> {
+        let urls =
+            self.required_controls().or_else(|_| RunState::read(&self.data).map(|state| state.control))?;
+        Ok(Client::new(&urls, &self.operator()?)?)
+    }
+
+    /// Sends one GET request and decodes the JSON response.
+    pub fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
+        self.call(self.client()?.get(path))
+    }
+
+    /// Blocks on one API call.
+    pub fn call<T>(
+        &self,
+        call: impl Future<Output = Result<T, dujiang_client::Error>>,
+    ) -> Result<T, Failure> {
+        self.block_on(async { Ok(call.await?) })
+    }
+
+    /// Runs a future on a single-threaded runtime.
+    pub fn block_on<T>(&self, future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+        runtime(&mut Builder::new_current_thread())?.block_on(future)
+    }
+
+    /// Runs a future on a runtime with `threads` worker threads.
+    pub fn block_on_threads<T>(
+        &self,
+        threads: usize,
+        future: impl Future<Output = Result<T, Failure>>,
+    ) -> Result<T, Failure> {
+        runtime(Builder::new_multi_thread().worker_threads(threads))?.block_on(future)
+    }
+}
+
+fn runtime(builder: &mut Builder) -> Result<tokio::runtime::Runtime, Failure> {
+    builder.enable_all().build().map_err(|e| Failure::because("cannot start the async runtime", &e))
+}
+
+/// Completes on SIGTERM or SIGINT. Must be called within a runtime.
+pub fn shutdown_signal() -> Result<impl Future<Output = ()> + Send, Failure> {
+    dujiang_service::shutdown_signal().map_err(|e| Failure::because("cannot install signal handlers", &e))
+}

@@ -1,0 +1,63 @@
+//! Parses argument values and formats quantities for display.
+
+use dujiang_api::rpo::ReplicationLag;
+pub use dujiang_api::validation::join;
+pub use dujiang_devcluster::parse_duration;
+use jiff::Timestamp;
+
+/// Parses `NAME=VALUE`.
+pub fn parse_pair(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').ok_or("expected NAME=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
+}
+
+/// Formats a number with one decimal.
+pub fn rounded(value: f64) -> String {
+    format!("{value:.1}")
+}
+
+/// Formats a size, rounded down to a binary unit.
+pub fn bytes(count: u64) -> String {
+    let exponent = (count.max(1).ilog2() / 10).min(4);
+    format!("{} {}", count >> (10 * exponent), ["B", "KiB", "MiB", "GiB", "TiB"][exponent as usize])
+}
+
+/// Formats milliseconds as seconds with one decimal.
+pub fn seconds(ms: u64) -> String {
+    format!("{}.{} s", ms / 1000, ms % 1000 / 100)
+}
+
+/// Formats the time since an event: `40 s`, `12 min`, `3 h` or `5 d`.
+pub fn age(now: Timestamp, since: Timestamp) -> String {
+    match now.duration_since(since).as_secs().max(0) {
+        s @ 0..120 => format!("{s} s"),
+        s @ 120..7_200 => format!("{} min", s / 60),
+        s @ 7_200..172_800 => format!("{} h", s / 3_600),
+        s => format!("{} d", s / 86_400),
+    }
+}
+
+/// Formats replication lag: `12 KiB, 0.4 s, 31 transactions`.
+pub fn lag(lag: ReplicationLag) -> String {
+    let transactions = lag.transactions.map(|count| format!(", {count} transactions")).unwrap_or_default();
+    format!("{}, {}{transactions}", bytes(lag.bytes), seconds(lag.lag_ms))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn formats_sizes_lag_and_ages() {
+        assert_eq!(
+            [0, 1023, 1024, 5 << 20, 3 << 40].map(bytes),
+            ["0 B", "1023 B", "1 KiB", "5 MiB", "3 TiB"]
+        );
+        let value = ReplicationLag { bytes: 2_048, lag_ms: 1_450, transactions: Some(31) };
+        assert_eq!(lag(value), "2 KiB, 1.4 s, 31 transactions");
+        assert_eq!(lag(ReplicationLag { transactions: None, ..value }), "2 KiB, 1.4 s");
+        let ages = [10, 119, 600, 7_200, -50]
+            .map(|s| age(Timestamp::from_second(s).unwrap(), Timestamp::UNIX_EPOCH));
+        assert_eq!(ages, ["10 s", "119 s", "10 min", "2 h", "0 s"]);
+    }
+}

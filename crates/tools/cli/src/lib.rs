@@ -1,0 +1,13 @@
+//! The `dujiang` command line, including the entry points of the platform's own processes.
+
+pub mod cli;
+pub mod commands;
+pub mod context;
+pub mod format;
+pub mod login;
+pub mod operations;
+pub mod output;
+pub mod progress;
+pub mod resources;
+pub mod table;
+pub mod token;

@@ -1,0 +1,164 @@
+//! Starts, controls and follows operations of any workflow type.
+
+use std::time::{Duration, Instant};
+
+use dujiang_api::operation::{Operation, OperationResponse, OperationSpec, OperationState, Params};
+use dujiang_client::{Client, Method};
+use dujiang_devcluster::Failure;
+use serde::de::DeserializeOwned;
+
+use crate::context::Context;
+use crate::format::parse_duration;
+use crate::output::{self, Format, Paint};
+use crate::progress::Progress;
+
+/// The steps of a move are tens of milliseconds apart; longer operations are polled less often.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(50);
+const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct StartOptions {
+    /// Only check whether the request would be accepted
+    #[arg(long)]
+    dry_run: bool,
+    /// Return as soon as the request is accepted
+    #[arg(long)]
+    no_wait: bool,
+    #[command(flatten)]
+    follow: FollowOptions,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct FollowOptions {
+    /// How long to wait; the operation continues afterwards
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
+    timeout: Duration,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Format,
+}
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct OperationArgs {
+    /// The operation's name; see `dujiang get operations`
+    pub(crate) operation: dujiang_api::OperationId,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Format,
+}
+
+impl OperationArgs {
+    /// Sends approve, reject, pause, resume or cancel, and prints the result.
+    pub(crate) fn send(&self, action: &str, context: &Context) -> Result<(), Failure> {
+        let path = format!("/v1/operations/{}/{action}", self.operation);
+        print(&context.call(context.client()?.request(Method::POST, &path).json())?, self.output)
+    }
+}
+
+/// Requests an operation and follows it, unless it awaits approval.
+pub(crate) fn start(spec: &OperationSpec, options: &StartOptions, context: &Context) -> Result<(), Failure> {
+    let (client, format) = (context.client()?, options.follow.output);
+    let path = if options.dry_run { "/v1/operations?dry_run=true" } else { "/v1/operations" };
+    context.block_on(async {
+        let response: OperationResponse = client.post(path, spec).await?;
+        let needs_approval = response.operation.status.state == OperationState::Awaiting;
+        if options.dry_run && format == Format::Table {
+            let outcome = if needs_approval { "require approval" } else { "be accepted" };
+            output::line(format_args!("{} would {outcome} (dry run)", spec.kind))
+        } else if options.dry_run || options.no_wait || needs_approval {
+            print(&response, format)
+        } else {
+            follow(&client, response.operation, &options.follow).await
+        }
+    })
+}
+
+/// Runs a workflow that finishes within its request. Returns the operation and its decoded `status.result`.
+pub(crate) async fn run_inline<T: DeserializeOwned>(
+    client: &Client,
+    params: &impl Params,
+) -> Result<(Operation, T), Failure> {
+    let operation: Operation = client.post("/v1/operations", &OperationSpec::new(params)).await?;
+    let result = serde_json::from_value(operation.status.result.clone().unwrap_or_default());
+    Ok((operation, result.map_err(|e| Failure::because("cannot decode the operation's result", &e))?))
+}
+
+/// Prints events until the operation finishes. Fails if the operation does.
+pub(crate) async fn follow(
+    client: &Client,
+    mut operation: Operation,
+    options: &FollowOptions,
+) -> Result<(), Failure> {
+    let (name, progress, started) = (operation.name().to_owned(), Progress::new(), Instant::now());
+    let mut printed = 0;
+    loop {
+        let status = &operation.status;
+        for event in status.events.iter().skip(printed).filter(|_| options.output == Format::Table) {
+            progress.clear();
+            let offset = event.at.duration_since(status.events[0].at).as_millis();
+            let label = Paint::stdout().cyan(format_args!("{:<10}", event.name));
+            output::line(format_args!("{offset:>6} ms  {label} {}", event.reason))?;
+        }
+        printed = status.events.len();
+        if status.state.is_finished() {
+            break;
+        }
+        if started.elapsed() > options.timeout {
+            return Err(Failure::failed(format!(
+                "{name} has not finished after {} s",
+                options.timeout.as_secs()
+            ))
+            .hint(format!("continue with `dujiang operation watch {name}`")));
+        }
+        progress.update(format_args!("{name} is {}", state(&operation)));
+        tokio::time::sleep((started.elapsed() / 50).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX)).await;
+        // An operation survives a restart of the control plane, so keep polling.
+        match client.get(&format!("/v1/operations/{name}")).await.map_err(Failure::from) {
+            Err(failure) if failure.is_unreachable() => progress.update(failure),
+            response => operation = response?,
+        }
+    }
+    progress.clear();
+    if options.output == Format::Json {
+        output::json(&operation)?;
+    }
+    if operation.status.state == OperationState::Failed {
+        let reason = operation.status.events.last().map_or("no reason was recorded", |event| &event.reason);
+        return Err(Failure::failed(format!("{name} failed: {reason}")));
+    }
+    Ok(())
+}
+
+/// Describes an operation's state in a word or two.
+pub(crate) fn state(operation: &Operation) -> &'static str {
+    match operation.status.state {
+        OperationState::Succeeded => "succeeded",
+        OperationState::Failed => "failed",
+        OperationState::Awaiting => "awaiting approval",
+        _ if operation.status.abort.is_some() => "rolling back",
+        _ if operation.status.paused => "paused",
+        OperationState::Pending => "pending",
+        OperationState::Running => "in progress",
+    }
+}
+
+/// Prints an operation's latest event and the user's next step.
+pub(crate) fn print(response: &OperationResponse, format: Format) -> Result<(), Failure> {
+    if format == Format::Json {
+        return output::json(response);
+    }
+    let (name, status) = (response.operation.name(), &response.operation.status);
+    if let Some(event) = status.events.last() {
+        output::line(format_args!("{name} {}: {}", event.name, event.reason))?;
+    }
+    let pending_approval = status.approval.as_ref().filter(|_| status.state == OperationState::Awaiting);
+    if let Some(expiry) = pending_approval.map(|approval| approval.expires_at) {
+        output::line(format_args!("another user must approve it by {expiry:.0}: dujiang approve {name}"))?;
+    } else if !status.state.is_finished() {
+        output::line(format_args!("follow it with: dujiang operation watch {name}"))?;
+    }
+    let Some(share) = &response.password_share else { return Ok(()) };
+    let position = if pending_approval.is_some() { "first" } else { "second" };
+    output::line(format_args!("{position} share of the one-time password, shown only once: {share}"))?;
+    output::line("the user signs in with both shares, joined by a hyphen")
+}

@@ -1,0 +1,105 @@
+//! Writes text, JSON and YAML to standard output, with colors only on a terminal.
+
+use std::fmt::Display;
+use std::io::{self, IsTerminal, Write as _};
+
+use clap::builder::styling::{AnsiColor, Style};
+use dujiang_devcluster::Failure;
+use serde::Serialize;
+
+/// The value of `--output`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
+#[expect(missing_docs, reason = "clap would print variant docs in every command's help")]
+pub enum Format {
+    #[default]
+    Table,
+    Json,
+}
+
+/// Writes bytes. A closed pipe ends the command with exit code 0.
+pub fn bytes(bytes: &[u8]) -> Result<(), Failure> {
+    let mut stdout = io::stdout().lock();
+    stdout.write_all(bytes).and_then(|()| stdout.flush()).map_err(|e| match e.kind() {
+        io::ErrorKind::BrokenPipe => Failure::silent(0),
+        _ => Failure::because("cannot write to standard output", &e),
+    })
+}
+
+/// Writes a line.
+pub fn line(text: impl Display) -> Result<(), Failure> {
+    bytes(format!("{text}\n").as_bytes())
+}
+
+/// Writes indented JSON.
+pub fn json(value: &impl Serialize) -> Result<(), Failure> {
+    line(serde_json::to_string_pretty(value).map_err(|e| Failure::because("cannot encode JSON", &e))?)
+}
+
+/// Writes JSON on one line, for streams.
+pub fn json_line(value: &impl Serialize) -> Result<(), Failure> {
+    line(serde_json::to_string(value).map_err(|e| Failure::because("cannot encode JSON", &e))?)
+}
+
+/// Writes a YAML document.
+pub fn yaml(value: &impl Serialize) -> Result<(), Failure> {
+    bytes(serde_saphyr::to_string(value).map_err(|e| Failure::because("cannot encode YAML", &e))?.as_bytes())
+}
+
+/// Applies ANSI styles if the stream is a capable terminal and `NO_COLOR` is not set.
+#[derive(Debug, Clone, Copy)]
+pub struct Paint {
+    pub(crate) enabled: bool,
+}
+
+impl Paint {
+    /// Styles for standard output.
+    pub fn stdout() -> Self {
+        Self::detect(&io::stdout())
+    }
+
+    /// Styles for standard error.
+    pub fn stderr() -> Self {
+        Self::detect(&io::stderr())
+    }
+
+    /// No styles.
+    pub fn none() -> Self {
+        Self { enabled: false }
+    }
+
+    fn detect(stream: &impl IsTerminal) -> Self {
+        let variable = |name| std::env::var_os(name).unwrap_or_default();
+        Self {
+            enabled: stream.is_terminal() && variable("NO_COLOR").is_empty() && variable("TERM") != "dumb",
+        }
+    }
+
+    fn apply(self, style: Style, text: impl Display) -> String {
+        if self.enabled { format!("{style}{text}{style:#}") } else { text.to_string() }
+    }
+
+    /// Styles an error.
+    pub fn red(self, text: impl Display) -> String {
+        self.apply(AnsiColor::Red.on_default(), text)
+    }
+
+    /// Styles a success.
+    pub fn green(self, text: impl Display) -> String {
+        self.apply(AnsiColor::Green.on_default(), text)
+    }
+
+    /// Styles a warning.
+    pub fn yellow(self, text: impl Display) -> String {
+        self.apply(AnsiColor::Yellow.on_default(), text)
+    }
+
+    /// Styles a name or a hint.
+    pub fn cyan(self, text: impl Display) -> String {
+        self.apply(AnsiColor::Cyan.on_default(), text)
+    }
+
+    /// Styles a heading.
+    pub fn bold(self, text: impl Display) -> String {
+        self.apply(Style::new().bold(), text)
+    }
+}

@@ -1,0 +1,89 @@
+//! Selects and prints resources of any kind, using only the API server's discovery document.
+
+use dujiang_api::discovery::{Discovery, KindInfo};
+use dujiang_client::Client;
+use dujiang_devcluster::Failure;
+use serde::Serialize;
+use serde_json::Value;
+
+use crate::{format, output};
+
+/// The value of `--output` in resource commands.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, clap::ValueEnum)]
+#[expect(missing_docs, reason = "clap would print variant docs in every command's help")]
+pub enum ResourceFormat {
+    #[default]
+    Table,
+    Json,
+    Yaml,
+}
+
+impl ResourceFormat {
+    /// Prints `value` as JSON or YAML, or calls `text`.
+    pub fn print(
+        self,
+        value: &impl Serialize,
+        text: impl FnOnce() -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        match self {
+            Self::Table => text(),
+            Self::Json => output::json(value),
+            Self::Yaml => output::yaml(value),
+        }
+    }
+}
+
+// Not a doc comment: clap would use it as the description of every command that flattens this.
+#[derive(Debug, clap::Args)]
+pub(crate) struct Selection {
+    /// Resource kind, plural or short name; see `dujiang api-resources`
+    kind: String,
+    /// Resource name
+    pub(crate) name: Option<String>,
+    /// Label selector, such as zone=dmz,tier!=test,owner,!legacy
+    #[arg(short = 'l', long, conflicts_with = "name", value_parser = clap::builder::NonEmptyStringValueParser::new())]
+    pub(crate) selector: Option<String>,
+}
+
+impl Selection {
+    pub(crate) async fn kind(&self, client: &Client) -> Result<KindInfo, Failure> {
+        find_kind(&discover(client).await?, &self.kind).cloned()
+    }
+
+    /// Fetches the selected resources. A name that does not exist is an error.
+    pub(crate) async fn fetch(
+        &self,
+        client: &Client,
+        kind: &KindInfo,
+    ) -> Result<Vec<Value>, dujiang_client::Error> {
+        let resources = client.dynamic(&kind.plural);
+        match &self.name {
+            Some(name) => Ok(vec![resources.get(name).await?]),
+            None => resources.list(self.selector.as_deref()).await,
+        }
+    }
+}
+
+pub(crate) async fn discover(client: &Client) -> Result<Discovery, Failure> {
+    Ok(client.get("/v1/api-resources").await?)
+}
+
+pub(crate) fn find_kind<'a>(discovery: &'a Discovery, word: &str) -> Result<&'a KindInfo, Failure> {
+    discovery.find(word).ok_or_else(|| {
+        let plurals = format::join(discovery.kinds.iter().map(|kind| &kind.plural));
+        Failure::usage(format!("unknown resource kind {word:?}")).hint(format!("the kinds are {plurals}"))
+    })
+}
+
+pub(crate) fn name(resource: &Value) -> &str {
+    resource["metadata"]["name"].as_str().unwrap_or_default()
+}
+
+/// Formats a JSON value for display: strings without quotes, and null as an empty string.
+pub(crate) fn text(value: &Value) -> String {
+    match value {
+        Value::Null => String::new(),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    }
+}

@@ -1,0 +1,12 @@
+//! Integration tests of `dujiang-cli`.
+
+#![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
+
+mod full_disk;
+mod help;
+mod join;
+mod json;
+mod login;
+mod operator;
+mod resources;
+mod support;

@@ -1,0 +1,435 @@
+//! The platform's data directory: creation, format check, locking and removal.
+
+use std::collections::BTreeSet;
+use std::fs::{self, DirBuilder, File, OpenOptions, Permissions, TryLockError};
+use std::io::{self, ErrorKind, Read as _, Write as _};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+
+use dujiang_api::DcId;
+use dujiang_postgres::{Installation, shared_memory};
+use dujiang_service::files;
+use nix::unistd::{Uid, User};
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use crate::failure::Failure;
+use crate::manifest::{Checks, ControlPlane, Manifest};
+
+/// The version of this build.
+pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+/// The last manifest that was applied successfully.
+pub const MANIFEST_FILE: &str = "manifest.yaml";
+/// The console's OIDC configuration, read by the control servers.
+pub const OIDC_FILE: &str = "oidc.json";
+/// The approval settings and the path of custom policies, read by the control servers.
+pub const ACCESS_FILE: &str = "access.json";
+/// The control store of a single control server.
+pub const REDB_FILE: &str = "control/store.redb";
+/// The supervisor's log.
+pub const SUPERVISOR_LOG: &str = "log/supervisor.log";
+/// The etcd members that remain after `store recover`; absent while the cluster is complete.
+pub(crate) const MEMBERS_FILE: &str = "etcd-members.json";
+pub(crate) const RUN_STATE_FILE: &str = "run/platform.json";
+const MARKER_FILE: &str = "dujiang.json";
+/// Exists while the directory is being purged.
+const PURGING: &str = "purging";
+/// Version of the layout and of all formats stored in it. A build starts only its own format.
+const FORMAT: u32 = 4;
+/// The PostgreSQL user must be able to traverse the directory; secret files have their own modes.
+const MODE_DIR: u32 = 0o755;
+const SECRET_BYTES: usize = 32;
+
+/// Path of the local operator's certificate, which the CLI uses by default.
+pub fn operator_file(data: &Path) -> PathBuf {
+    data.join("operator.pem")
+}
+
+/// The absolute path of the data directory: `explicit`, or the default for the current user.
+pub fn locate(explicit: Option<&Path>) -> Result<PathBuf, Failure> {
+    match explicit {
+        Some(data) => std::path::absolute(data).map_err(Failure::file("resolve", data)),
+        None if nix::unistd::geteuid().is_root() => Ok("/var/lib/dujiang".into()),
+        None => xdg_dir("XDG_DATA_HOME", ".local/share").map_err(|failure| failure.hint("pass --data DIR")),
+    }
+}
+
+/// Dujiang's directory under an XDG base directory. The specification requires ignoring relative paths.
+pub fn xdg_dir(variable: &str, home_fallback: &str) -> Result<PathBuf, Failure> {
+    let absolute = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
+    let base = absolute(variable).or_else(|| Some(absolute("HOME")?.join(home_fallback)));
+    Ok(base.ok_or_else(|| Failure::usage(format!("neither {variable} nor HOME is set")))?.join("dujiang"))
+}
+
+/// Identifies a data directory. It is written first and removed last.
+#[derive(Debug, Serialize, Deserialize)]
+struct Marker {
+    format: u32,
+    version: String,
+    /// The user that runs the platform.
+    uid: u32,
+}
+
+/// Describes a platform that has been started and not stopped. Written by the supervisor.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RunState {
+    /// Version of the binary that started it.
+    pub version: String,
+    /// Path of that binary.
+    pub program: PathBuf,
+    /// Process ID of the supervisor.
+    pub supervisor: u32,
+    /// URLs of the control servers.
+    pub control: Vec<String>,
+    /// The platform's name.
+    pub platform: String,
+}
+
+impl RunState {
+    /// Loads the state. Fails as unreachable if no platform is running in `data`.
+    pub fn read(data: &Path) -> Result<Self, Failure> {
+        Self::find(data)?.ok_or_else(|| {
+            Failure::unreachable(format!("no platform is running in {}", data.display()))
+                .hint("start one with `dujiang up -f MANIFEST`, or select another directory with --data DIR")
+        })
+    }
+
+    /// Loads the state, if a platform is running in `data`.
+    pub fn find(data: &Path) -> Result<Option<Self>, Failure> {
+        DataDir { path: data.to_owned() }.read(RUN_STATE_FILE)
+    }
+}
+
+/// A data directory that belongs to the current user.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct DataDir {
+    path: PathBuf,
+}
+
+/// Exclusive use of a data directory. The kernel releases it when the process exits.
+#[derive(Debug)]
+pub struct Lock {
+    _file: File,
+}
+
+impl DataDir {
+    /// Opens the directory, initializing it if it is missing or empty. Rejects foreign files and other formats.
+    pub fn prepare(path: &Path) -> Result<Self, Failure> {
+        DirBuilder::new().recursive(true).mode(MODE_DIR).create(path).map_err(io_error("create", path))?;
+        let mut entries = fs::read_dir(path).map_err(io_error("read", path))?;
+        // An interrupted first start can leave the marker's temporary file.
+        let is_leftover = |name: &str| name.starts_with("dujiang.json.") || name == "lost+found";
+        if entries.all(|entry| entry.is_ok_and(|entry| is_leftover(&entry.file_name().to_string_lossy()))) {
+            let marker =
+                Marker { format: FORMAT, version: VERSION.to_owned(), uid: Uid::effective().as_raw() };
+            fs::set_permissions(path, Permissions::from_mode(MODE_DIR))
+                .and_then(|()| files::write_json(&path.join(MARKER_FILE), &marker))
+                .map_err(io_error("initialize", path))?;
+        }
+        let data = Self::open(path)?;
+        for dir in ["run/power-off", "log", "dc"].map(|dir| data.join(dir)) {
+            fs::create_dir_all(&dir).map_err(io_error("create", &dir))?;
+        }
+        data.ensure_secret()?;
+        Ok(data)
+    }
+
+    /// Opens an existing, intact directory of the current format.
+    pub fn open(path: &Path) -> Result<Self, Failure> {
+        let data = Self::find(path)?.ok_or_else(|| {
+            Failure::unreachable(format!("there is no platform in {}", path.display()))
+                .hint("select its directory with --data DIR")
+        })?;
+        data.check_intact()?;
+        match data.marker()?.format {
+            FORMAT => Ok(data),
+            format => Err(Failure::failed(format!(
+                "the data in {} has format {format}; this build needs format {FORMAT}",
+                path.display()
+            ))
+            .hint("run it with the build that created it, or start a new platform with --data DIR")),
+        }
+    }
+
+    /// Opens the directory if it exists. Accepts older formats, so that they can be stopped and purged.
+    pub fn find(path: &Path) -> Result<Option<Self>, Failure> {
+        if !path.exists() {
+            return Ok(None);
+        }
+        let data = Self { path: fs::canonicalize(path).map_err(io_error("resolve", path))? };
+        let (Marker { format, version, uid }, path) = (data.marker()?, path.display());
+        if format > FORMAT {
+            return Err(Failure::failed(format!(
+                "{path} was created by dujiang {version}; this is {VERSION}"
+            ))
+            .hint(format!("use dujiang {version} or later, or another directory with --data DIR")));
+        }
+        if uid != Uid::effective().as_raw() {
+            let user = User::from_uid(Uid::from_raw(uid)).ok().flatten();
+            let owner = user.map_or_else(|| format!("uid {uid}"), |user| user.name);
+            return Err(Failure::failed(format!("the platform in {path} belongs to {owner}"))
+                .hint(format!("run this as {owner}, or select another directory with --data DIR")));
+        }
+        Ok(Some(data))
+    }
+
+    /// The canonical path, by which the platform's processes are identified.
+    pub fn path(&self) -> &Path {
+        &self.path
+    }
+
+    pub(crate) fn join(&self, file: impl AsRef<Path>) -> PathBuf {
+        self.path.join(file)
+    }
+
+    /// Loads the last applied manifest, with the control plane that is actually in use.
+    pub fn manifest(&self) -> Result<Manifest, Failure> {
+        let mut manifest = Manifest::read(&self.join(MANIFEST_FILE), Checks::Portable)?;
+        self.adopt_control_plane(&mut manifest)?;
+        Ok(manifest)
+    }
+
+    /// Applies the lasting effects of `up --ha` and `store recover` to a manifest.
+    pub(crate) fn adopt_control_plane(&self, manifest: &mut Manifest) -> Result<(), Failure> {
+        if self.has_etcd() {
+            manifest.control = ControlPlane::Replicated;
+        }
+        if let Some(names) = self.read(MEMBERS_FILE)? {
+            manifest.member_names = names;
+        }
+        Ok(())
+    }
+
+    /// While this file exists, the supervisor keeps the data center powered off.
+    pub fn power_off_marker(&self, dc: &DcId) -> PathBuf {
+        self.join(format!("run/power-off/{dc}"))
+    }
+
+    /// Whether the control store is an etcd cluster.
+    pub fn has_etcd(&self) -> bool {
+        !self.etcd_members().is_empty()
+    }
+
+    /// The data directory of a data center's etcd member.
+    pub fn etcd_dir(&self, dc: &DcId) -> PathBuf {
+        self.join(format!("dc/{dc}/etcd"))
+    }
+
+    /// The etcd members that have data here, whether or not the manifest defines them.
+    pub(crate) fn etcd_members(&self) -> BTreeSet<DcId> {
+        let names = children(&self.join("dc")).filter_map(|dir| dir.file_name()?.to_str()?.parse().ok());
+        names.filter(|dc| self.etcd_dir(dc).exists()).collect()
+    }
+
+    fn replica_dirs(&self) -> impl Iterator<Item = PathBuf> {
+        children(&self.join("dc")).flat_map(|dc| children(&dc.join("units")))
+    }
+
+    pub(crate) fn read<T: DeserializeOwned>(&self, file: &str) -> Result<Option<T>, Failure> {
+        let path = self.join(file);
+        files::read_json(&path).map_err(io_error("read", &path))
+    }
+
+    pub(crate) fn write(&self, file: &str, value: &impl Serialize) -> Result<(), Failure> {
+        let path = self.join(file);
+        files::write_json(&path, value).map_err(io_error("write", &path))
+    }
+
+    pub(crate) fn remove(&self, file: &str) -> Result<(), Failure> {
+        let path = self.join(file);
+        files::remove_file(&path).map_err(io_error("remove", &path))
+    }
+
+    /// Tries to lock the directory. The inner error is the holder's process ID, or 0 if it is not written yet.
+    pub fn lock(&self) -> Result<Result<Lock, u32>, Failure> {
+        let path = self.join("run/supervisor.lock");
+        let try_lock = || -> io::Result<_> {
+            // An interrupted purge may have removed the directory.
+            fs::create_dir_all(self.join("run"))?;
+            let mut file =
+                OpenOptions::new().read(true).write(true).create(true).truncate(false).open(&path)?;
+            match file.try_lock() {
+                Ok(()) => {
+                    file.set_len(0)?;
+                    write!(file, "{}", std::process::id())?;
+                    Ok(Ok(Lock { _file: file }))
+                }
+                Err(TryLockError::WouldBlock) => {
+                    let mut pid = String::new();
+                    file.read_to_string(&mut pid)?;
+                    Ok(Err(pid.trim().parse().unwrap_or_default()))
+                }
+                Err(TryLockError::Error(error)) => Err(error),
+            }
+        };
+        try_lock().map_err(io_error("lock", &path))
+    }
+
+    /// Fails if a purge was interrupted, because the remaining files are not a consistent platform.
+    pub fn check_intact(&self) -> Result<(), Failure> {
+        if !self.join(PURGING).exists() {
+            return Ok(());
+        }
+        Err(Failure::failed(format!("{} is incomplete: its removal was interrupted", self.path.display()))
+            .hint("repeat the interrupted command, or use another directory with --data DIR"))
+    }
+
+    /// Deletes the directory, and any shared memory that killed databases have left.
+    pub fn purge(&self) -> Result<(), Failure> {
+        // Best effort: the disk may be full.
+        let _ = fs::write(self.join(PURGING), "");
+        if let Ok(installation) = Installation::find() {
+            self.replica_dirs().for_each(|dir| shared_memory::release_all(&installation, &dir));
+        }
+        for entry in fs::read_dir(&self.path).map_err(io_error("read", &self.path))? {
+            let path = entry.map_err(io_error("read", &self.path))?.path();
+            if !path.ends_with(MARKER_FILE) && !path.ends_with(PURGING) {
+                let remove = if path.is_dir() { fs::remove_dir_all } else { fs::remove_file };
+                remove(&path).map_err(io_error("remove", &path))?;
+            }
+        }
+        self.remove(PURGING)?;
+        self.remove(MARKER_FILE)?;
+        // A mount point cannot be removed; leaving it empty is enough.
+        let _ = fs::remove_dir(&self.path);
+        Ok(())
+    }
+
+    fn marker(&self) -> Result<Marker, Failure> {
+        self.read(MARKER_FILE)?.ok_or_else(|| {
+            Failure::failed(format!("{} is not a Dujiang data directory", self.path.display()))
+                .hint("select another directory with --data DIR; `up` needs a new or empty one")
+        })
+    }
+
+    /// Generates the platform secret, from which database passwords are derived.
+    fn ensure_secret(&self) -> Result<(), Failure> {
+        let path = self.join("secret");
+        if path.exists() {
+            return Ok(());
+        }
+        if self.replica_dirs().next().is_some() {
+            return Err(Failure::failed(format!(
+                "{} is missing, and database passwords depend on it",
+                path.display()
+            ))
+            .hint("restore the file from a backup, or copy it from another host of this platform"));
+        }
+        let secret = data_encoding::HEXLOWER.encode(&rand::random::<[u8; SECRET_BYTES]>());
+        files::write_durably(&path, secret.as_bytes(), files::MODE_SECRET).map_err(io_error("write", &path))
+    }
+}
+
+/// The entries of a directory; none if it cannot be read.
+pub fn children(dir: &Path) -> impl Iterator<Item = PathBuf> + use<> {
+    fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path())
+}
+
+fn io_error(action: &str, path: &Path) -> impl Fn(io::Error) -> Failure {
+    move |error| {
+        let (kind, failure) = (error.kind(), Failure::file(action, path)(error));
+        match kind {
+            ErrorKind::PermissionDenied => {
+                failure.hint("run this as the directory's owner, or select another one with --data DIR")
+            }
+            ErrorKind::StorageFull => failure.hint("free disk space and try again"),
+            ErrorKind::ReadOnlyFilesystem | ErrorKind::NotADirectory | ErrorKind::AlreadyExists => {
+                failure.hint("select a writable directory with --data DIR")
+            }
+            _ => failure,
+        }
+    }
+}
+
+#[cfg(test)]
+pub(crate) mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
+    use super::*;
+
+    /// Returns a path in a temporary directory.
+    pub(crate) fn scratch() -> (tempfile::TempDir, PathBuf) {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("platform");
+        (dir, path)
+    }
+
+    fn assert_rejected(path: &Path, expected: &str) {
+        let error = DataDir::prepare(path).unwrap_err();
+        assert!(error.message().contains(expected), "{error}");
+    }
+
+    #[test]
+    fn creates_reopens_and_locks() {
+        let (_dir, path) = scratch();
+        let data = DataDir::prepare(&path).unwrap();
+        let secret = fs::read_to_string(path.join("secret")).unwrap();
+        assert_eq!(secret.len(), 2 * SECRET_BYTES);
+        assert_eq!(fs::metadata(path.join("secret")).unwrap().mode() & 0o777, 0o600);
+        assert_eq!(DataDir::prepare(&path).unwrap(), data);
+        assert_eq!(fs::read_to_string(path.join("secret")).unwrap(), secret);
+        let lock = data.lock().unwrap().unwrap();
+        assert_eq!(data.lock().unwrap().unwrap_err(), std::process::id());
+        drop(lock);
+        assert!(data.lock().unwrap().is_ok());
+    }
+
+    #[test]
+    fn rejects_foreign_directory() {
+        let (_dir, path) = scratch();
+        fs::create_dir(&path).unwrap();
+        fs::write(path.join("letter.txt"), "dear").unwrap();
+        assert_rejected(&path, "not a Dujiang data directory");
+        assert!(DataDir::find(&path).is_err());
+        assert!(DataDir::find(&path.join("nothing")).unwrap().is_none());
+        assert!(path.join("letter.txt").exists());
+    }
+
+    #[test]
+    fn completes_interrupted_initialization() {
+        let (_dir, path) = scratch();
+        fs::create_dir(&path).unwrap();
+        fs::write(path.join("dujiang.json.new"), "{").unwrap();
+        DataDir::prepare(&path).unwrap();
+        fs::remove_dir_all(path.join("run")).unwrap();
+        fs::remove_file(path.join("secret")).unwrap();
+        DataDir::prepare(&path).unwrap();
+        assert!(path.join("secret").exists());
+    }
+
+    #[test]
+    fn does_not_replace_secret_of_existing_databases() {
+        let (_dir, path) = scratch();
+        DataDir::prepare(&path).unwrap();
+        fs::create_dir_all(path.join("dc/chengdu-1/units/unit-1")).unwrap();
+        fs::remove_file(path.join("secret")).unwrap();
+        assert_rejected(&path, "secret is missing");
+    }
+
+    #[test]
+    fn rejects_other_formats_and_owners() {
+        let (_dir, path) = scratch();
+        let data = DataDir::prepare(&path).unwrap();
+        let me = Uid::effective().as_raw();
+        for (format, uid, expected) in
+            [(FORMAT + 1, me, "9.0.0"), (FORMAT, 4_242_424, "uid 4242424"), (3, me, "has format 3")]
+        {
+            data.write(MARKER_FILE, &Marker { format, version: "9.0.0".to_owned(), uid }).unwrap();
+            assert_rejected(&path, expected);
+        }
+        DataDir::find(&path).unwrap().unwrap().purge().unwrap();
+        assert!(!path.exists(), "an older format can be purged");
+    }
+
+    #[test]
+    fn interrupted_purge_is_reported_and_repeatable() {
+        let (_dir, path) = scratch();
+        let data = DataDir::prepare(&path).unwrap();
+        fs::write(path.join(PURGING), "").unwrap();
+        fs::remove_dir_all(path.join("run")).unwrap();
+        assert_rejected(&path, "removal was interrupted");
+        let _lock = data.lock().unwrap().unwrap();
+        data.purge().unwrap();
+        assert!(!path.exists());
+    }
+}

@@ -1,0 +1,108 @@
+//! The error type of the command-line tools: a message, an optional remedy and an exit code.
+
+use std::error::Error;
+use std::path::Path;
+
+use dujiang_api::error::chain;
+use dujiang_api::{Code, Problem};
+use serde::{Deserialize, Serialize};
+
+const EXIT_FAILED: u8 = 1;
+const EXIT_USAGE: u8 = 2;
+const EXIT_REJECTED: u8 = 3;
+const EXIT_UNREACHABLE: u8 = 4;
+
+/// The reason why a command failed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
+#[error("{message}")]
+pub struct Failure {
+    /// The process's exit code.
+    pub exit_code: u8,
+    message: String,
+    /// What the user can do about it.
+    pub hint: Option<String>,
+}
+
+impl Failure {
+    fn new(exit_code: u8, message: impl Into<String>) -> Self {
+        Self { exit_code, message: message.into(), hint: None }
+    }
+
+    /// A general failure (exit code 1).
+    pub fn failed(message: impl Into<String>) -> Self {
+        Self::new(EXIT_FAILED, message)
+    }
+
+    /// Invalid arguments or input; nothing was changed (exit code 2).
+    pub fn usage(message: impl Into<String>) -> Self {
+        Self::new(EXIT_USAGE, message)
+    }
+
+    /// Rejected by a safety rule, or not confirmed (exit code 3).
+    pub fn rejected(message: impl Into<String>) -> Self {
+        Self::new(EXIT_REJECTED, message)
+    }
+
+    /// The platform is not running or its control plane is unreachable (exit code 4).
+    pub fn unreachable(message: impl Into<String>) -> Self {
+        Self::new(EXIT_UNREACHABLE, message)
+    }
+
+    /// Exits without a message, because the command has already printed its result.
+    pub fn silent(exit_code: u8) -> Self {
+        Self::new(exit_code, "")
+    }
+
+    /// A general failure with `context` and the chain of causes of `error`.
+    pub fn because(context: impl Into<String>, error: &dyn Error) -> Self {
+        Self::failed(format!("{}: {}", context.into(), chain(error)))
+    }
+
+    /// For `map_err`: converts an error into "cannot `action` `path`: cause".
+    pub fn file<E: Error>(action: &str, path: &Path) -> impl Fn(E) -> Self {
+        move |error| Self::because(format!("cannot {action} {}", path.display()), &error)
+    }
+
+    /// Adds the remedy.
+    #[must_use]
+    pub fn hint(mut self, hint: impl Into<String>) -> Self {
+        self.hint = Some(hint.into());
+        self
+    }
+
+    /// The message without the remedy.
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+
+    /// Whether the control plane was unreachable, so that a retry may succeed.
+    pub fn is_unreachable(&self) -> bool {
+        self.exit_code == EXIT_UNREACHABLE
+    }
+}
+
+impl From<Problem> for Failure {
+    fn from(problem: Problem) -> Self {
+        let detail: &str = if problem.detail.is_empty() { &problem.title } else { &problem.detail };
+        let message = format!("{detail} [{}]", problem.code);
+        match problem.platform_code() {
+            Some(Code::Rejected | Code::RevisionConflict | Code::AlreadyExists) => Self::rejected(message),
+            Some(Code::RequestInvalid | Code::RouteUnknown) => Self::usage(message),
+            Some(Code::SessionRequired) => Self::failed(message).hint("sign in again with `dujiang login`"),
+            _ => Self::failed(message),
+        }
+    }
+}
+
+impl From<dujiang_client::Error> for Failure {
+    fn from(error: dujiang_client::Error) -> Self {
+        use dujiang_client::Error::{Config, Problem, Stream, Unreachable};
+        match error {
+            Problem(problem) => problem.into(),
+            Config(message) => Self::usage(message),
+            Unreachable { .. } | Stream(_) => Self::unreachable(chain(&error))
+                .hint("start the platform with `dujiang up`, or select another one with --control URL"),
+            _ => Self::failed(chain(&error)),
+        }
+    }
+}

@@ -1,0 +1,119 @@
+//! Maps validation errors from field paths to YAML source positions and renders them as snippets.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+
+use annotate_snippets::{AnnotationKind, Level, Renderer, Snippet};
+use dujiang_api::FieldError;
+use serde::Serialize;
+use serde_saphyr::granit_parser::{Event, Parser, Span};
+
+use crate::failure::Failure;
+
+/// A validation error and its position.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+pub struct Diagnostic {
+    /// Line number, from 1.
+    pub line: usize,
+    /// Column number in characters, from 1.
+    pub column: usize,
+    /// Path of the field, such as `units[0].home`; empty for errors of the whole file.
+    pub field: String,
+    /// The error and its remedy.
+    pub message: String,
+    #[serde(skip)]
+    bytes: (usize, usize),
+}
+
+/// The errors of a manifest, in source order.
+#[derive(Debug)]
+pub struct InvalidManifest {
+    file: PathBuf,
+    source: String,
+    /// At least one error.
+    pub errors: Vec<Diagnostic>,
+}
+
+impl InvalidManifest {
+    /// Locates each error at its field or, if the field is absent, at its closest ancestor.
+    pub(super) fn new(file: &Path, source: &str, errors: Vec<FieldError>) -> Self {
+        let mut spans = BTreeMap::new();
+        let mut events = Parser::new_from_str(source).map_while(Result::ok);
+        index_node(&mut events, "", &mut spans);
+        let locate = |FieldError { field, message }| {
+            let ancestors = field.rmatch_indices(['.', '[']).map(|(end, _)| &field[..end]);
+            let span =
+                [field.as_str()].into_iter().chain(ancestors).chain([""]).find_map(|path| spans.get(path));
+            diagnostic(source, span.cloned().unwrap_or_default(), field, message)
+        };
+        let mut errors: Vec<_> = errors.into_iter().map(locate).collect();
+        errors.sort();
+        errors.dedup();
+        Self { file: file.to_owned(), source: source.to_owned(), errors }
+    }
+
+    /// A single I/O or syntax error at a character offset.
+    pub(super) fn at(file: &Path, source: &str, offset: u64, message: String) -> Self {
+        let character = source.char_indices().nth(usize::try_from(offset).unwrap_or(usize::MAX));
+        let start = character.map_or(source.len(), |(start, _)| start);
+        let errors = vec![diagnostic(source, start..start, String::new(), message)];
+        Self { file: file.to_owned(), source: source.to_owned(), errors }
+    }
+}
+
+impl From<InvalidManifest> for Failure {
+    fn from(InvalidManifest { file, source, errors }: InvalidManifest) -> Self {
+        let file = file.display().to_string();
+        let plural = if errors.len() == 1 { "" } else { "s" };
+        let mut sections = vec![format!("{} error{plural} in {file}", errors.len())];
+        for Diagnostic { field, message, bytes: (start, end), .. } in errors {
+            let title = if field.is_empty() { message } else { format!("{field}: {message}") };
+            let snippet =
+                Snippet::source(&source).path(&file).annotation(AnnotationKind::Primary.span(start..end));
+            sections.push(Renderer::plain().render(&[Level::ERROR.primary_title(title).element(snippet)]));
+        }
+        Self::usage(sections.join("\n\n"))
+    }
+}
+
+fn diagnostic(source: &str, span: Range<usize>, field: String, message: String) -> Diagnostic {
+    let lines = source.get(..span.start).unwrap_or_default().rsplit('\n');
+    let column = lines.clone().next().unwrap_or_default().chars().count() + 1;
+    Diagnostic { line: lines.count(), column, field, message, bytes: (span.start, span.end) }
+}
+
+/// Consumes one YAML node and records the byte range of every path in it; a mapping entry is located at its key.
+/// Returns the text of a scalar, an empty string for other nodes, and `None` at the end of a collection.
+fn index_node<'a>(
+    events: &mut impl Iterator<Item = (Event<'a>, Span)>,
+    path: &str,
+    spans: &mut BTreeMap<String, Range<usize>>,
+) -> Option<(String, Range<usize>)> {
+    let (mut text, range) = (String::new(), |span: Span| span.byte_range().unwrap_or_default());
+    let span = loop {
+        let (event, span) = events.next()?;
+        match event {
+            Event::Scalar(value, ..) => text = value.into_owned(),
+            Event::Alias(_) => {}
+            Event::SequenceStart(..) => {
+                let mut index = 0;
+                while index_node(events, &format!("{path}[{index}]"), spans).is_some() {
+                    index += 1;
+                }
+            }
+            Event::MappingStart(..) => {
+                while let Some((key, key_range)) = index_node(events, path, &mut BTreeMap::new()) {
+                    let child = if path.is_empty() { key } else { format!("{path}.{key}") };
+                    index_node(events, &child, spans);
+                    spans.insert(child, key_range);
+                }
+            }
+            Event::SequenceEnd | Event::MappingEnd => return None,
+            _ => continue,
+        }
+        break span;
+    };
+    spans.insert(path.to_owned(), range(span));
+    Some((text, range(span)))
+}

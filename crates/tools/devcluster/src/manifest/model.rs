@@ -1,0 +1,182 @@
+//! The validated manifest, and the addresses and etcd members that follow from it.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::{IpAddr, SocketAddr};
+use std::path::{Path, PathBuf};
+
+use dujiang_api::config::{AccessSpec, OidcConfig};
+use dujiang_api::platform::{ApplicationSpec, DataCenterSpec, Network};
+use dujiang_api::unit::UnitSpec;
+use dujiang_api::{AppId, DcId, PlatformId, UnitId};
+use dujiang_evidence::SignatureAlgorithm;
+use dujiang_pki::{IssuancePolicy, ServerCertificate};
+use serde::Deserialize;
+use serde_json::Value;
+
+/// The smallest etcd cluster that tolerates the loss of a member.
+pub const MEMBERS_MIN: usize = 3;
+
+/// A valid platform manifest.
+#[derive(Debug, Clone)]
+pub struct Manifest {
+    /// The platform's name.
+    pub platform: PlatformId,
+    /// Topology of the control plane.
+    pub control: ControlPlane,
+    /// The console's listen address with a single control server.
+    pub console: Option<SocketAddr>,
+    /// PEM file with the console's certificate. Without it, the console serves plain HTTP on loopback only.
+    pub console_tls: Option<PathBuf>,
+    /// The algorithm that signs evidence.
+    pub evidence: SignatureAlgorithm,
+    /// Single sign-on for the console.
+    pub oidc: Option<OidcConfig>,
+    /// Approval settings and custom authorization policies.
+    pub access: AccessSpec,
+    /// Lifetime of the platform's certificates.
+    pub identities: IssuancePolicy,
+    /// Data centers by name.
+    pub data_centers: BTreeMap<DcId, DataCenterSpec>,
+    /// Applications by name.
+    pub applications: BTreeMap<AppId, ApplicationSpec>,
+    /// Units by name.
+    pub units: BTreeMap<UnitId, UnitSpec>,
+    /// The same resources as API documents, in dependency order.
+    pub documents: Vec<Value>,
+    /// Command prefixes for starting agents. A launcher must `exec` the agent, as `ip netns exec` does.
+    pub launchers: BTreeMap<DcId, Vec<String>>,
+    /// The optional witness.
+    pub witness: Option<Witness>,
+    /// The etcd members of a replicated control plane. After `store recover` there is only one.
+    pub member_names: BTreeSet<DcId>,
+    /// The YAML source.
+    pub source: String,
+}
+
+/// An etcd member at a third location, which preserves the quorum when one of two regions is lost.
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct Witness {
+    /// A name that no data center has.
+    pub name: DcId,
+    /// The network, on whose first address etcd listens.
+    pub network: Network,
+    #[serde(default)]
+    pub(super) launcher: Vec<String>,
+}
+
+/// Topology of the control plane.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum ControlPlane {
+    /// One control server on this address, with a redb store.
+    Single(SocketAddr),
+    /// A control server and an etcd member in each data center of [`Manifest::member_names`].
+    Replicated,
+}
+
+impl Manifest {
+    /// URLs of the control servers, starting with the one in `preferred`.
+    pub fn control_urls(&self, preferred: Option<&DcId>) -> Vec<String> {
+        if let ControlPlane::Single(address) = self.control {
+            return vec![format!("https://{address}")];
+        }
+        let mut dcs: Vec<_> = self.member_specs().collect();
+        dcs.sort_by_key(|(dc, _)| Some(*dc) != preferred);
+        dcs.into_iter().map(|(_, spec)| format!("https://{}", spec.control_address())).collect()
+    }
+
+    /// URLs of the console. With TLS, they use the certificate's host names other than wildcards.
+    pub fn console_urls(&self) -> Vec<String> {
+        let tls = self.console_tls.is_some();
+        let addresses: Vec<SocketAddr> = match self.control {
+            ControlPlane::Single(_) => self.console.into_iter().collect(),
+            ControlPlane::Replicated => {
+                self.member_specs().filter_map(|(_, dc)| dc.console_address(tls)).collect()
+            }
+        };
+        let Some(port) = addresses.first().map(SocketAddr::port) else { return Vec::new() };
+        let port = if port == 443 { String::new() } else { format!(":{port}") };
+        let certificate = self.console_tls.as_ref().and_then(|file| read_certificate(file).ok());
+        let hosts =
+            certificate.iter().flat_map(ServerCertificate::hosts).filter(|host| !host.starts_with('*'));
+        let urls: Vec<String> = hosts.map(|host| format!("https://{host}{port}")).collect();
+        if !urls.is_empty() {
+            return urls;
+        }
+        let scheme = if tls { "https" } else { "http" };
+        addresses.iter().map(|address| format!("{scheme}://{address}")).collect()
+    }
+
+    /// The etcd members and their addresses; empty with a single control server.
+    pub fn members(&self) -> BTreeMap<DcId, IpAddr> {
+        let dcs = self.data_centers.iter().map(|(dc, spec)| (dc, spec.network));
+        dcs.chain(self.witness.iter().map(|witness| (&witness.name, witness.network)))
+            .filter(|(name, _)| self.control == ControlPlane::Replicated && self.member_names.contains(*name))
+            .map(|(name, network)| (name.clone(), network.host(DataCenterSpec::HOST_MAIN)))
+            .collect()
+    }
+
+    /// The members of a complete etcd cluster: every data center, or the witness and each region's first one.
+    pub fn all_member_names(&self) -> BTreeSet<DcId> {
+        let Some(witness) = &self.witness else { return self.data_centers.keys().cloned().collect() };
+        let mut regions = BTreeMap::new();
+        for (dc, spec) in &self.data_centers {
+            regions.entry(&spec.region).or_insert(dc);
+        }
+        regions.into_values().chain([&witness.name]).cloned().collect()
+    }
+
+    fn member_specs(&self) -> impl Iterator<Item = (&DcId, &DataCenterSpec)> {
+        self.data_centers.iter().filter(|(dc, _)| self.member_names.contains(*dc))
+    }
+
+    /// The listen addresses and their purposes, except those that a launcher binds in another namespace.
+    pub(crate) fn listeners(&self) -> Vec<(SocketAddr, String)> {
+        let mut listeners = Vec::new();
+        if let ControlPlane::Single(address) = self.control {
+            listeners.push((address, "the control plane".to_owned()));
+            listeners.extend(self.console.map(|address| (address, "the console".to_owned())));
+        }
+        let mut add = |dc: &DcId, purpose: &str, addresses: &[SocketAddr]| {
+            if !self.launchers.contains_key(dc) {
+                listeners
+                    .extend(addresses.iter().map(|&address| (address, format!("the {purpose} of {dc}"))));
+            }
+        };
+        for (dc, host) in self.members() {
+            let ports = [DataCenterSpec::PORT_ETCD, DataCenterSpec::PORT_ETCD_PEER];
+            add(&dc, "etcd member", &ports.map(|port| SocketAddr::new(host, port)));
+            if let Some(spec) = self.data_centers.get(&dc) {
+                add(&dc, "control server", &[spec.control_address()]);
+                add(&dc, "console", spec.console_address(self.console_tls.is_some()).as_slice());
+            }
+        }
+        for (dc, spec) in &self.data_centers {
+            add(dc, "agent", &[spec.agent_address()]);
+            add(dc, "gateway", &[spec.gateway_address(), spec.mesh_address(), spec.gateway_admin_address()]);
+            add(dc, "telemetry collector", &[spec.telemetry_address()]);
+            add(dc, "Prometheus or Alertmanager", &spec.engine_addresses());
+            for (name, unit) in self.units.iter().filter(|(_, unit)| unit.replicas.contains(dc)) {
+                add(dc, &format!("{name} database"), &[spec.database_address(unit.port)]);
+            }
+            for (name, app) in self.applications.iter().filter(|(_, app)| app.data_centers.contains(dc)) {
+                for index in (0..app.instances).filter(|&index| app.port.checked_add(index).is_some()) {
+                    add(dc, &format!("{name}-{index} instance"), &[spec.instance_address(app, index)]);
+                }
+            }
+        }
+        listeners
+    }
+}
+
+pub(super) fn read_certificate(file: &Path) -> Result<ServerCertificate, String> {
+    let pem = std::fs::read_to_string(file).map_err(|error| error.to_string());
+    pem.and_then(|pem| ServerCertificate::from_pem(&pem).map_err(|error| error.to_string())).map_err(
+        |cause| {
+            format!(
+                "{}: {cause}; expected a PEM file with the certificate, its chain and its key",
+                file.display()
+            )
+        },
+    )
+}

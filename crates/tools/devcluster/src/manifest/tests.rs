@@ -1,0 +1,373 @@
+//! Tests manifest parsing, validation and diagnostics on variations of the example manifest.
+
+use std::path::Path;
+use std::time::Duration;
+
+use dujiang_api::DcId;
+use dujiang_api::unit::FailoverPolicy::{Automatic, Strict};
+use dujiang_pki::testing::TestCa;
+
+use super::{Checks, ControlPlane, Diagnostic, Manifest};
+use crate::failure::Failure;
+
+const LISTEN: &str = "listen: 127.0.1.1:7000";
+const REPLICAS: &str = "replicas: [chengdu-1, chengdu-2, guiyang-1]";
+
+/// The example manifest, with a command that exists on every host.
+pub(crate) fn example() -> String {
+    include_str!("../../../../../examples/two-regions.yaml").replace("command: dujiang-bank", "command: sh")
+}
+
+/// The example with the first occurrence of `from` replaced.
+pub(crate) fn with(from: &str, to: &str) -> String {
+    assert!(example().contains(from), "the example has no {from:?}");
+    example().replacen(from, to, 1)
+}
+
+fn plus(lines: &str) -> String {
+    format!("{}\n{lines}\n", example())
+}
+
+fn in_production(source: &str) -> String {
+    let auth = "port: 9000\n    auth: { issuer: 'https://login.example', audience: core, ca_file: /ca.pem }";
+    format!("production: true\n{}", source.replace("port: 9000", auth))
+}
+
+pub(crate) fn parse(source: &str) -> Manifest {
+    Manifest::parse(Path::new("m.yaml"), source, Checks::Host).map_err(Failure::from).unwrap()
+}
+
+fn errors(source: &str) -> Vec<Diagnostic> {
+    Manifest::parse(Path::new("m.yaml"), source, Checks::Strict).err().map(|e| e.errors).unwrap_or_default()
+}
+
+fn is_error(error: &Diagnostic, field: &str, message: &str) -> bool {
+    error.field == field && error.message.contains(message)
+}
+
+#[track_caller]
+fn assert_error(source: &str, field: &str, message: &str) {
+    let errors = errors(source);
+    assert!(errors.iter().any(|error| is_error(error, field, message)), "{field}: {message}: {errors:#?}");
+}
+
+fn dc(name: &str) -> DcId {
+    name.parse().unwrap()
+}
+
+#[test]
+fn parses_example() {
+    let manifest = parse(&example());
+    assert_eq!(manifest.control, ControlPlane::Single("127.0.1.1:7000".parse().unwrap()));
+    assert_eq!(manifest.control_urls(None), ["https://127.0.1.1:7000"]);
+    let guiyang = &manifest.data_centers[&dc("guiyang-1")];
+    assert_eq!(
+        (guiyang.region.as_str(), &*guiyang.gateway_address().to_string()),
+        ("guiyang", "127.0.21.1:8080")
+    );
+    let homes: Vec<_> =
+        manifest.units.values().map(|unit| (unit.home.as_str(), unit.replicas.len())).collect();
+    assert_eq!(homes, [("chengdu-1", 3), ("chengdu-2", 3), ("guiyang-1", 3)]);
+    parse(&with("instances: 1", "instances: 1\n    env: { WORKERS: 4 }"));
+    parse(&format!("allow_non_loopback: true\n{}", with("127.0.12.0/24", "10.1.12.0/24")));
+}
+
+/// Original text, replacement, number of errors, and the first error's field and message.
+#[rustfmt::skip]
+const INVALID: &[(&str, &str, usize, &str, &str)] = &[
+    ("home: chengdu-1\n", "home: chengdu-1\n    colour: red\n", 1, "units[0].colour", "unknown field `colour`, expected one of `application`"),
+    ("name: chengdu-1", "name: Chengdu_1", 5, "regions[0].data_centers[0].name", "\"Chengdu_1\" is not a"),
+    ("platform: two-regions\n", "", 1, "", "missing field `platform`"),
+    ("platform: two-regions", "platform: two-regions\nplatform: again", 1, "", "duplicate"),
+    ("- name: chengdu-2", "- name: chengdu-1", 5, "regions[0].data_centers[1].name", "already defined at regions[0].data_centers[0]"),
+    ("- name: guiyang\n", "- name: chengdu\n", 2, "regions[1].name", "already defined at regions[0]"),
+    ("- name: unit-2", "- name: unit-1", 1, "units[1].name", "already defined at units[0]"),
+    (REPLICAS, "replicas: [chengdu-1, chengdu-3]", 2, "units[0].replicas", "chengdu-3 does not exist; did you mean `chengdu-1`?"),
+    (REPLICAS, "replicas: [chengdu-2, guiyang-1]", 1, "units[0].home", "not one of the replicas"),
+    (REPLICAS, "replicas: [chengdu-1]", 1, "units[0].replicas", "at least 2 replicas"),
+    (REPLICAS, "replicas: [chengdu-1, chengdu-1, chengdu-2]", 1, "units[0].replicas", "contains duplicates"),
+    (REPLICAS, "replicas: []", 2, "units[0].home", "not one of the replicas"),
+    (REPLICAS, "replicas: chengdu-1", 1, "units[0].replicas", "expected a sequence"),
+    ("home: chengdu-1", "home: shanghai", 1, "units[0].home", "(chengdu-1, chengdu-2, guiyang-1)"),
+    ("home: chengdu-1", "home:", 1, "units[0].home", "expected a string"),
+    ("application: bank", "application: bnak", 1, "units[0].application", "did you mean `bank`?"),
+    ("[5461-10922]", "[5400-10922]", 1, "units[1].slots[0]", "overlaps 0-5460 of unit-1"),
+    ("[5461-10922]", "[5471-10922]", 1, "units", "slots 5461-5470 of bank belong to no unit"),
+    ("[5461-10922]", "[5461-20000]", 1, "units[1].slots[0]", "slot range"),
+    ("[5461-10922]", "[10922-5461]", 1, "units[1].slots[0]", "slot range"),
+    ("port: 5402", "port: 5401", 1, "units[1].port", "used by the database of unit-1"),
+    ("port: 5402", "port: 7100", 1, "units[1].port", "7100"),
+    ("port: 5402", "port: 8080", 1, "units[1].port", "used by the gateway of chengdu-1"),
+    ("port: 5402", "port: 0", 1, "units[1].port", "1024"),
+    ("port: 5402", "port: five", 1, "units[1].port", "\"five\""),
+    ("port: 5402", "port: 70000", 1, "units[1].port", "70000"),
+    ("port: 8080", "port: 7200", 1, "regions[0].data_centers[0].gateway.port", "7200"),
+    ("threads: 1", "threads: 0", 1, "regions[0].data_centers[0].gateway.threads", "between 1 and 64"),
+    ("{ port: 8080, threads: 1 }", "8080", 1, "regions[0].data_centers[0].gateway", "invalid type"),
+    ("127.0.12.0/24", "127.0.11.0/24", 1, "regions[0].data_centers[1].network", "overlaps 127.0.11.0/24 of chengdu-1"),
+    ("127.0.12.0/24", "127.0.12.0/28", 1, "regions[0].data_centers[1].network", "8 to 24"),
+    ("127.0.12.0/24", "10.1.12.0/24", 1, "regions[0].data_centers[1].network", "allow_non_loopback"),
+    ("127.0.1.1:7000", "192.168.1.1:7000", 1, "control.listen", "allow_non_loopback"),
+    ("127.0.1.1:7000", "127.0.1.1", 1, "control.listen", "invalid socket address"),
+    ("127.0.1.1:7000", "127.0.11.1:7100", 1, "control.listen", "also used by the agent of chengdu-1"),
+    ("127.0.1.1:7000", "127.0.1.1:0", 1, "control.listen", "port 0"),
+    (LISTEN, "store: etdc", 1, "control.store", "did you mean `etcd`?"),
+    ("durability: synchronous", "durability: synchronus", 1, "units[0].durability", "did you mean `synchronous`?"),
+    ("durability: synchronous", "durability: total", 1, "units[0].durability", "`synchronous` or `asynchronous`"),
+    ("port: 5401", "port: 5401\n    buffers_mb: 8", 1, "units[0].buffers_mb", "between 16 and 65535"),
+    ("command: sh", "command: dujiang-bnak", 1, "applications[0].command", "`dujiang-bnak` was not found"),
+    ("command: sh", "command: ./target/bank", 1, "applications[0].command", "use an absolute path"),
+    ("data_centers: [chengdu-1, chengdu-2, guiyang-1]", "data_centers: [chengdu-1, chengdu-2]", 3, "units[0].replicas", "does not run in guiyang-1"),
+    ("- name: bank", "- name: postgres", 4, "applications[0].name", "reserved name"),
+    ("prefix: /v1/accounts/", "prefix: v1/accounts/", 1, "applications[0].routes[1].prefix", "must start with '/'"),
+    ("prefix: /v1/customers/", "prefix: /v1/", 5, "applications[0].routes[1].prefix", "`/v1/` matches first"),
+    ("form: hash", "form: sha", 1, "applications[0].routes[0].key", "`hash` or `numeric`"),
+    ("in: segment", "in: path", 1, "applications[0].routes[0].key.in", "unknown variant `path`"),
+    ("in: segment", "in: header, name: X Y", 1, "applications[0].routes[0].key.name", "not a header name"),
+    ("in: segment", "in: header", 1, "applications[0].routes[0].key", "missing field `name`"),
+    ("in: none", "in: none, form: hash", 1, "applications[0].routes[6].key.form", "has no effect"),
+    ("instances: 1", "instances: 0", 1, "applications[0].instances", "between 1 and 64"),
+    ("args: [", "args: yes # [", 1, "applications[0].args", "expected a sequence"),
+    ("instances: 1", "instances: 1\n    env: { DUJIANG_DC: x }", 1, "applications[0].env.DUJIANG_DC", "reserved"),
+    ("instances: 1", "instances: 1\n    env: { A: [1] }", 1, "applications[0].env.A", "expected a string"),
+    ("instances: 1", "instances: 1\n    slo: { latency: 100% }", 1, "applications[0].slo.latency", "below 100%"),
+    ("instances: 1", "instances: 1\n    slo: { threshold_ms: 300 }", 1, "applications[0].slo.threshold_ms", "one of 1, 5, 10"),
+    ("\ncontrol:", "\nallow_non_loopback: maybe\ncontrol:", 1, "allow_non_loopback", "expected a boolean"),
+    ("control:\n", "control: [\n", 1, "", "invalid YAML"),
+    ("\nunits:", "\nunit:", 1, "unit", "did you mean `units`?"),
+];
+
+#[test]
+fn reports_field_position_and_remedy() {
+    let mut mismatches = Vec::new();
+    for &(from, to, count, field, message) in INVALID {
+        let source = with(from, to);
+        let errors = errors(&source);
+        let is_at_field = |error: &Diagnostic| {
+            let text = &source.lines().nth(error.line - 1).unwrap()[error.column - 1..];
+            let key = field.rsplit('.').next().unwrap();
+            text.starts_with(if key.ends_with(']') { &to[1..] } else { key })
+        };
+        if errors.len() != count || !is_error(&errors[0], field, message) || !is_at_field(&errors[0]) {
+            mismatches.push(format!("{to:?}: {errors:?}"));
+        }
+    }
+    assert!(mismatches.is_empty(), "{}", mismatches.join("\n"));
+}
+
+#[test]
+fn reports_all_errors_with_snippets() {
+    let source = with("network: 127.0.12.0/24", "network: 10.0.0.0/8")
+        .replace("command: sh", "command: no-such-command")
+        .replace("slots: [0-5460]", "slots: [0-5000]")
+        .replace("home: guiyang-1", "home: guiyang-2");
+    let line_of = |text| 1 + source.lines().position(|line| line.trim_start().starts_with(text)).unwrap();
+    let lines = ["network: 10.", "command: no-such", "units:", "home: guiyang-2"].map(line_of);
+    let invalid = Manifest::parse(Path::new("m.yaml"), &source, Checks::Host).unwrap_err();
+    assert_eq!(invalid.errors.iter().map(|error| error.line).collect::<Vec<_>>(), lines);
+    let text = Failure::from(invalid).to_string();
+    for expected in ["4 errors in m.yaml", &format!("m.yaml:{}:5", lines[3]), "|     home: guiyang-2"] {
+        assert!(text.contains(expected), "{text}");
+    }
+}
+
+#[test]
+fn rejects_other_files_with_one_error() {
+    for source in ["", "- a\n", "a: b: c\n", "a: &x [*x]\n", "\u{0}", "{", "'", "\u{5f20}: ["] {
+        let invalid = Manifest::parse(Path::new("m.yaml"), source, Checks::Host).unwrap_err();
+        assert!(matches!(invalid.errors[..], [Diagnostic { line: 1, .. }]), "{invalid:?}");
+        assert!(Failure::from(invalid).message().starts_with("1 error in m.yaml"));
+    }
+    let missing = Failure::from(Manifest::read(Path::new("nowhere.yaml"), Checks::Host).unwrap_err());
+    assert!(missing.message().contains("cannot read the file"), "{missing}");
+}
+
+#[test]
+fn secures_client_traffic_by_default() {
+    let gateway = |fields| with("threads: 1", &format!("threads: 1, {fields}"));
+    let manifest = parse(&gateway("plain_http: true"));
+    let urls: Vec<_> = manifest.data_centers.into_values().map(|dc| dc.gateway_url()).collect();
+    assert_eq!(urls, ["http://127.0.11.1:8080", "https://127.0.12.1:8080", "https://127.0.21.1:8080"]);
+    let production = in_production(&example());
+    assert_error(&plus("production: true"), "applications[0].auth", "is required in production");
+    assert_error(
+        &production.replace("https://login", "http://login"),
+        "applications[0].auth.issuer",
+        "https://",
+    );
+    assert_error(
+        &production.replace(", ca_file: /ca.pem", ""),
+        "applications[0].auth.ca_file",
+        "is required",
+    );
+    let field = "regions[0].data_centers[0].gateway.certificates";
+    assert_error(&gateway("certificates: [/dev/null]"), field, "no certificate");
+    assert_error(&gateway("plain_http: true, certificates: [/a]"), field, "conflicts with");
+}
+
+#[test]
+fn etcd_needs_three_members() {
+    let manifest = parse(&with(LISTEN, "store: etcd"));
+    assert_eq!(manifest.control, ControlPlane::Replicated);
+    let urls = ["https://127.0.21.1:7000", "https://127.0.11.1:7000", "https://127.0.12.1:7000"];
+    assert_eq!(manifest.control_urls(Some(&dc("guiyang-1"))), urls);
+    let one = "{platform: p, control: {store: etcd}, applications: [], units: [], regions: [{name: r, data_centers: [{name: a}]}]}";
+    assert_error(one, "control.store", "needs 3 members and would have 1");
+    assert_error(one, "units", "must not be empty");
+}
+
+#[test]
+fn bounds_certificate_lifetime() {
+    let lifetime = |value| plus(&format!("identities: {{ lifetime: {value} }}"));
+    assert_eq!(parse(&example()).identities.lifetime_s, 86_400);
+    assert_eq!(parse(&lifetime("90m")).identities.lifetime_s, 5_400);
+    for invalid in ["59s", "169h", "0", "a day", "[]"] {
+        assert_error(&lifetime(invalid), "identities.lifetime", "24h");
+    }
+}
+
+#[test]
+fn launched_data_center_has_no_local_listeners() {
+    let launcher =
+        |value| with("- name: chengdu-1", &format!("- name: chengdu-1\n        launcher: {value}"));
+    let manifest = parse(&launcher("[nsenter, -t, 42]"));
+    assert_eq!(
+        manifest.launchers,
+        [(dc("chengdu-1"), ["nsenter", "-t", "42"].map(String::from).to_vec())].into()
+    );
+    assert!(!manifest.listeners().iter().any(|(address, _)| address.to_string().starts_with("127.0.11.")));
+    assert_error(&launcher("ssh"), "regions[0].data_centers[0].launcher", "expected a sequence");
+}
+
+#[test]
+fn reads_telemetry_and_slo() {
+    let telemetry = |fields: &str| plus(&format!("telemetry: {{ {fields} }}"));
+    let alerts = "alerts: { warning: mailto:li@bank.example, heartbeat: https://beat.example/x }";
+    let mail = "mail: { server: \"mail.bank.example:25\", from: dujiang@bank.example, plain: true }";
+    let slo = "instances: 1\n    slo: { availability: 99.95%, threshold_ms: 250 }";
+    let manifest = parse(&telemetry(&format!("{alerts}, {mail}")).replace("instances: 1", slo));
+    let spec = &manifest.data_centers[&dc("guiyang-1")].telemetry;
+    assert_eq!(spec.alerts["warning"], "mailto:li@bank.example");
+    assert_eq!(spec.alerts["heartbeat"], "https://beat.example/x");
+    assert!(spec.mail.as_ref().unwrap().plain);
+    let slo = manifest.applications.values().next().unwrap().slo;
+    assert_eq!(format!("{} {} {}", slo.availability, slo.latency, slo.threshold_ms), "99.95% 99% 250");
+
+    assert_error(&telemetry(alerts), "telemetry.alerts.warning", "needs an SMTP server");
+    let invalid =
+        telemetry("alerts: { critical: pager, heartbeat: mailto:a@b }, mail: { server: mail, from: li }");
+    assert_error(&invalid, "telemetry.alerts.critical", "not a URL");
+    assert_error(&invalid, "telemetry.alerts.heartbeat", "must start with https://");
+    assert_error(&invalid, "telemetry.mail.server", "HOST:PORT");
+    assert_error(&invalid, "telemetry.mail.from", "not an email address");
+    assert_eq!(errors(&invalid).len(), 4, "inherited errors are reported once");
+}
+
+#[test]
+fn validates_custom_policies() {
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("access.cedar");
+    let source = plus(&format!("access: {{ policies: {} }}", file.display()));
+    assert_error(&source, "access.policies", "access.cedar: No such file");
+    for (policies, message) in [
+        ("", "empty"),
+        ("forbid (principal, action, resource)\nwhen { resource.colour == \"red\" };", "line 2, column "),
+        ("forbid (principal, action, resource)", "line 1, column "),
+    ] {
+        std::fs::write(&file, policies).unwrap();
+        assert_error(&source, "access.policies", message);
+    }
+    let valid =
+        r#"forbid (principal, action, resource) when { resource has zone && resource.zone == "core" };"#;
+    std::fs::write(&file, valid).unwrap();
+    assert_eq!(parse(&source).access.policies, Some(file));
+    let access = parse(&example()).access;
+    assert_eq!((access.policies, access.production, access.approve_moves), (None, false, false));
+    let access = parse(&in_production(&plus("approve_moves: true"))).access;
+    assert!(access.production && access.approve_moves);
+    assert_error(&plus("access: { policies: access.cedar }"), "access.policies", "absolute path");
+    assert_error(&plus("access: { policy: /x }"), "access.policy", "expected `policies`");
+}
+
+#[test]
+fn console_needs_loopback_or_certificate() {
+    assert_eq!(parse(&example()).console_urls(), ["http://127.0.1.1:7080"]);
+    assert_error(&plus("console: { listen: 10.1.1.1:443 }"), "console.listen", "set `console.tls`");
+    assert_error(&plus("console: { tls: console.pem }"), "console.tls", "absolute path");
+
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("console.pem");
+    let source = plus(&format!("console: {{ listen: 10.1.1.1:443, tls: {} }}", file.display()));
+    assert_error(&source, "console.tls", "No such file");
+    let ca = TestCa::new("bank");
+    let (valid, other) = (ca.bundle("control").to_pem(), TestCa::new("bank").bundle("control").to_pem());
+    let key_at = |pem: &str| pem.find("-----BEGIN PRIVATE KEY").unwrap();
+    let expired =
+        ca.ca().issue_for(&ca.name("control"), &["127.0.0.1".parse().unwrap()], Duration::ZERO).unwrap();
+    for (pem, message) in [
+        ("", "no certificate"),
+        (expired.ca_certificate(), "subject alternative name"),
+        (&valid[..key_at(&valid)], "encrypted"),
+        (&format!("{}{}", &valid[..key_at(&valid)], &other[key_at(&other)..]), "key does not"),
+        (&expired.to_pem(), "the certificate expired on "),
+    ] {
+        std::fs::write(&file, pem).unwrap();
+        assert_error(&source, "console.tls", message);
+    }
+    // An expired certificate does not prevent a start.
+    assert_eq!(parse(&source).console_urls(), ["https://127.0.0.1"]);
+    let default_address = source.replace("listen: 10.1.1.1:443, ", "");
+    assert_eq!(parse(&default_address).console_urls(), ["https://127.0.0.1:7080"]);
+    assert_eq!(
+        parse(&default_address.replace(LISTEN, "store: etcd")).console_urls(),
+        ["https://127.0.0.1:7080"]
+    );
+}
+
+#[test]
+fn each_application_has_its_own_slots() {
+    let source = with(
+        "\nunits:",
+        "  - { name: lists, command: sh, data_centers: [chengdu-1, chengdu-2], instances: 1, port: 9100, \
+         routes: [{ prefix: /v1/lists/, key: { in: segment, form: hash } }] }\nunits:\n  \
+         - { name: unit-4, application: lists, home: chengdu-1, replicas: [chengdu-1, chengdu-2], \
+         slots: [0-16383], durability: synchronous, port: 5404 }",
+    )
+    .replace("  - { name: lists", "\n  - { name: lists");
+    parse(&source);
+    let errors = errors(&source.replace("[0-16383]", "[0-16000]"));
+    assert!(errors.len() == 1 && is_error(&errors[0], "units", "slots 16001-16383 of lists"), "{errors:?}");
+}
+
+#[test]
+fn witness_joins_one_member_per_region() {
+    let source = plus("witness: { name: vote, network: 127.0.51.0/24 }").replace(LISTEN, "store: etcd");
+    let manifest = parse(&source);
+    let members: Vec<String> = manifest.members().iter().map(|(dc, host)| format!("{dc} {host}")).collect();
+    assert_eq!(members, ["chengdu-1 127.0.11.1", "guiyang-1 127.0.21.1", "vote 127.0.51.1"]);
+    assert_eq!(manifest.control_urls(None), ["https://127.0.11.1:7000", "https://127.0.21.1:7000"]);
+    assert_eq!(Manifest { member_names: [dc("guiyang-1")].into(), ..manifest }.members().len(), 1);
+    for (from, to, field, message) in [
+        ("name: vote", "name: guiyang-1", "witness.name", "is a data center"),
+        ("127.0.51.0/24", "127.0.12.0/24", "witness.network", "overlaps 127.0.12.0/24 of chengdu-2"),
+        ("127.0.51.0/24", "10.0.0.0/24", "witness.network", "not a loopback network"),
+        ("name: vote", "nam: vote", "witness.nam", "did you mean `name`?"),
+        (
+            "\nregions:\n",
+            "\nregions:\n  - { name: third, data_centers: [] }\n",
+            "witness",
+            "2 regions, not 3",
+        ),
+    ] {
+        assert_error(&source.replacen(from, to, 1), field, message);
+    }
+}
+
+#[test]
+fn production_defaults_to_strict_failover() {
+    let policies =
+        |source: &str| parse(source).units.into_values().map(|unit| unit.failover).collect::<Vec<_>>();
+    assert_eq!(policies(&example()), [Automatic; 3]);
+    let overridden = with("port: 5402", "port: 5402\n    failover: automatic");
+    assert_eq!(policies(&in_production(&overridden)), [Strict, Automatic, Strict]);
+}

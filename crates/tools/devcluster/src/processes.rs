@@ -1,0 +1,66 @@
+//! Finds and stops a platform's processes by their environment, regardless of their parent.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use dujiang_api::DcId;
+use dujiang_service::proc;
+use dujiang_service::process::ENV_RECORD;
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+use tokio::time::{Instant, sleep};
+
+/// Environment variable with the data directory. Users set it too, so it does not identify a platform process.
+pub const ENV_DATA: &str = "DUJIANG_DATA";
+/// Environment variable with a process's data center.
+pub const ENV_DC: &str = "DUJIANG_DC";
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Only a process that was being spawned survives a round of kills.
+const KILL_ROUNDS_MAX: usize = 100;
+
+/// Whether the process, or an ancestor, was started with a process record in `data`.
+pub(crate) fn belongs_to(pid: i32, data: &Path) -> bool {
+    proc::env_var(pid, ENV_RECORD).is_some_and(|record| Path::new(&record).starts_with(data))
+}
+
+/// The data directory of the platform to which a process belongs, if any.
+pub(crate) fn platform_of(pid: i32) -> Option<PathBuf> {
+    proc::env_var(pid, ENV_RECORD).and(proc::env_var(pid, ENV_DATA)).map(PathBuf::from)
+}
+
+/// Lists the live processes of a platform or of one data center, except the current process.
+pub fn list(data: &Path, dc: Option<&DcId>) -> Vec<i32> {
+    let variable = dc.map(|dc| format!("{ENV_DC}={dc}"));
+    let matches = |&pid: &i32| {
+        pid != Pid::this().as_raw()
+            && belongs_to(pid, data)
+            && variable.as_ref().is_none_or(|variable| proc::has_env(pid, variable))
+            && proc::is_alive(pid)
+    };
+    proc::pids().unwrap_or_default().into_iter().filter(matches).collect()
+}
+
+/// Simulates a power failure by killing all processes of a data center. Returns the number of signals sent.
+pub fn kill_data_center(data: &Path, dc: &DcId) -> usize {
+    let rounds = (0..KILL_ROUNDS_MAX).map(|_| signal_all(&list(data, Some(dc)), Signal::SIGKILL));
+    rounds.take_while(|&killed| killed > 0).sum()
+}
+
+/// Stops the remaining processes with SIGTERM, and SIGKILL after `grace`. Returns how many there were.
+pub(crate) async fn sweep(data: &Path, grace: Duration) -> usize {
+    let mut pids = list(data, None);
+    let count = pids.len();
+    // On SIGTERM, each guard stops its own PostgreSQL server.
+    pids.retain(|&pid| proc::name(pid).as_deref() != Some("postgres"));
+    signal_all(&pids, Signal::SIGTERM);
+    let deadline = Instant::now() + grace;
+    while Instant::now() < deadline && !list(data, None).is_empty() {
+        sleep(POLL_INTERVAL).await;
+    }
+    signal_all(&list(data, None), Signal::SIGKILL);
+    count
+}
+
+fn signal_all(pids: &[i32], signal: Signal) -> usize {
+    pids.iter().filter(|&&pid| kill(Pid::from_raw(pid), signal).is_ok()).count()
+}

@@ -1,0 +1,45 @@
+//! Creates the initial console administrator.
+
+use dujiang_access::Role;
+use dujiang_access::api::{User, UserList, UserRequest};
+use dujiang_client::{Client, Method, Precondition};
+use serde::{Deserialize, Serialize};
+
+use crate::failure::Failure;
+
+const NAME: &str = "admin";
+/// Shown by every `up` that does not print the password; the first one may have been interrupted.
+pub const PASSWORD_HINT: &str = "`dujiang user reset admin` prints a new one-time password for the console";
+
+/// The initial user and their password, which is printed once and never stored in plain text.
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct FirstUser {
+    /// User name.
+    pub name: String,
+    /// Must be changed at the first sign-in.
+    pub one_time_password: String,
+}
+
+impl std::fmt::Debug for FirstUser {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_tuple("FirstUser").field(&self.name).finish()
+    }
+}
+
+/// Creates the first user if there is none: only an administrator in production, and with every role elsewhere.
+pub async fn create(client: &Client, production: bool) -> Result<Option<FirstUser>, Failure> {
+    let users: UserList = client.get("/v1/users").await?;
+    if !users.items.is_empty() {
+        return Ok(None);
+    }
+    let roles: &[Role] = if production { &[Role::Administrator] } else { &Role::ALL };
+    let request = UserRequest {
+        display: "Administrator".to_owned(),
+        roles: roles.iter().map(|&role| role.into()).collect(),
+        disabled: false,
+        service: false,
+    };
+    let put = client.request(Method::PUT, &format!("/v1/users/{NAME}")).body(&request);
+    let user: User = put.precondition(Some(Precondition::Absent)).json().await?;
+    Ok(user.one_time_password.map(|one_time_password| FirstUser { name: user.name, one_time_password }))
+}

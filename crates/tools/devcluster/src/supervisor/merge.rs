@@ -1,0 +1,226 @@
+//! Three-way merge of the manifest into the live resources.
+//!
+//! The control store is the source of truth. `up` writes only the fields in which the manifest differs from the one it
+//! applied last, so a restart never reverts a change made through the API. Lists are replaced as a whole.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fmt::Display;
+
+use dujiang_api::Kind;
+use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
+use dujiang_api::status::Status;
+use dujiang_api::unit::UnitSpec;
+use dujiang_client::{Client, Precondition};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+
+use crate::batch::validate_batch;
+use crate::data_dir::DataDir;
+use crate::failure::Failure;
+use crate::manifest::Manifest;
+
+const LAST_APPLIED_FILE: &str = "last-applied.json";
+
+/// The base of the merge.
+#[derive(Debug, Default, Serialize, Deserialize)]
+struct LastApplied {
+    /// When the store that received the manifest had been restored from a backup, if ever.
+    restored_at: Option<Timestamp>,
+    /// The manifest's specs by store key.
+    specs: BTreeMap<String, Value>,
+}
+
+/// Applies the manifest's changes and reports them. Returns the manifest with the specs that are now in effect.
+///
+/// Fails before the first write if a resource would be invalid. Idempotent, so an interrupted call can be repeated.
+pub(super) async fn apply(
+    client: &Client,
+    manifest: &Manifest,
+    data: &DataDir,
+    report: impl Fn(&str),
+) -> Result<Manifest, Failure> {
+    let mut live = BTreeMap::new();
+    for plural in [DataCenterSpec::PLURAL, ApplicationSpec::PLURAL, UnitSpec::PLURAL] {
+        for mut item in client.dynamic(plural).list(None).await? {
+            let key = format!("{plural}/{}", item["metadata"]["name"].as_str().unwrap_or_default());
+            live.insert(key, item["spec"].take());
+        }
+    }
+    if live.is_empty() {
+        data.remove(LAST_APPLIED_FILE)?;
+    }
+    let base: LastApplied = data.read(LAST_APPLIED_FILE)?.unwrap_or_default();
+    let restored_at = client.get::<Status>("/v1/status").await?.restored.map(|restored| restored.at);
+
+    let mut plan = Plan {
+        base: &base,
+        live: &live,
+        applied: LastApplied { restored_at, specs: BTreeMap::new() },
+        writes: Vec::new(),
+        notes: Vec::new(),
+    };
+    // Each kind refers to the kinds before it.
+    let effective = Manifest {
+        data_centers: plan.add(&manifest.data_centers)?,
+        applications: plan.add(&manifest.applications)?,
+        units: plan.add(&manifest.units)?,
+        ..manifest.clone()
+    };
+    plan.check_omitted()?;
+    let documents: Vec<Value> = plan.writes.iter().map(|write| write.document.clone()).collect();
+    validate_batch(client, &documents).await?;
+
+    if !live.is_empty() {
+        for note in &plan.notes {
+            report(note);
+        }
+    }
+    for Write { plural, name, document, precondition } in &plan.writes {
+        client.dynamic(plural).put(name, document, *precondition).await?;
+    }
+    data.write(LAST_APPLIED_FILE, &plan.applied)?;
+    Ok(effective)
+}
+
+struct Write {
+    plural: &'static str,
+    name: String,
+    document: Value,
+    precondition: Option<Precondition>,
+}
+
+struct Plan<'a> {
+    base: &'a LastApplied,
+    live: &'a BTreeMap<String, Value>,
+    applied: LastApplied,
+    writes: Vec<Write>,
+    notes: Vec<String>,
+}
+
+impl Plan<'_> {
+    /// Plans the manifest's resources of one kind and returns their merged specs.
+    fn add<I, S>(&mut self, specs: &BTreeMap<I, S>) -> Result<BTreeMap<I, S>, Failure>
+    where
+        I: Clone + Display + Ord,
+        S: Kind,
+    {
+        let mut effective = BTreeMap::new();
+        for (name, spec) in specs {
+            let Some(merged) = self.add_one::<S>(name.to_string(), &json!(spec)) else { continue };
+            let spec = serde_json::from_value(merged)
+                .map_err(|e| Failure::because(format!("cannot merge {name}"), &e))?;
+            effective.insert(name.clone(), spec);
+        }
+        Ok(effective)
+    }
+
+    /// Returns the merged spec, or `None` for a resource that stays deleted.
+    fn add_one<K: Kind>(&mut self, name: String, file: &Value) -> Option<Value> {
+        let key = K::key(&name);
+        self.applied.specs.insert(key.clone(), file.clone());
+        let (base, live) = (self.base.specs.get(&key), self.live.get(&key));
+        let spec = if let Some(live) = live {
+            merge(&format!("{key} spec"), base.unwrap_or(live), file, live, &mut self.notes)
+        } else if base == Some(file) && self.base.restored_at == self.applied.restored_at {
+            // After a restore, in contrast, the resource may only be newer than the backup.
+            self.notes.push(format!("skipped {key}: it was deleted; `dujiang apply` creates it again"));
+            return None;
+        } else {
+            self.notes.push(format!("created {key}"));
+            file.clone()
+        };
+        if live != Some(&spec) {
+            let document = json!({"kind": K::KIND, "metadata": {"name": name}, "spec": spec});
+            let precondition = live.is_none().then_some(Precondition::Absent);
+            self.writes.push(Write { plural: K::PLURAL, name, document, precondition });
+        }
+        Some(spec)
+    }
+
+    /// Resources removed from the manifest stay. A data center would lose its agent, so that is an error.
+    fn check_omitted(&mut self) -> Result<(), Failure> {
+        for (key, spec) in &self.base.specs {
+            if self.applied.specs.contains_key(key) || !self.live.contains_key(key) {
+                continue;
+            }
+            if let Some(dc) = key.strip_prefix(&DataCenterSpec::key("")) {
+                return Err(Failure::rejected(format!(
+                    "the manifest omits data center {dc}, which still exists"
+                ))
+                .hint(format!(
+                    "start without -f, vacate it and run `dujiang delete datacenter {dc}` first"
+                )));
+            }
+            // Still the base if a later manifest has the resource again.
+            self.applied.specs.insert(key.clone(), spec.clone());
+            self.notes.push(format!("preserved {key}: removing it from the manifest does not delete it"));
+        }
+        Ok(())
+    }
+}
+
+/// Merges one value: `file` wins where it differs from `base`, and `live` elsewhere. Null stands for an absent field.
+/// Appends a line to `notes` for each field in which `file` and `live` differ.
+fn merge(path: &str, base: &Value, file: &Value, live: &Value, notes: &mut Vec<String>) -> Value {
+    if let (Value::Object(file_fields), Value::Object(live_fields)) = (file, live) {
+        let names: BTreeSet<&String> = file_fields.keys().chain(live_fields.keys()).collect();
+        let fields = names.into_iter().map(|name| {
+            (name.clone(), merge(&format!("{path}.{name}"), &base[name], &file[name], &live[name], notes))
+        });
+        return fields.filter(|(_, value)| !value.is_null()).collect();
+    }
+    if file == live {
+        live.clone()
+    } else if file == base {
+        notes.push(format!("preserved {path}: {live} (the manifest has {file})"));
+        live.clone()
+    } else {
+        notes.push(format!("changed {path}: {live} -> {file}"));
+        file.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn manifest_wins_only_where_it_changed() {
+        let base = json!({"port": 1, "instances": 1, "args": ["a"], "env": {"OLD": "1", "UNSET": "1"}});
+        let file = json!({"port": 2, "instances": 1, "args": ["b"], "env": {"UNSET": "1"}});
+        let live = json!({"port": 1, "instances": 3, "args": ["c"], "env": {"OLD": "1", "NEW": "1"}});
+        let mut notes = Vec::new();
+        let merged = merge("spec", &base, &file, &live, &mut notes);
+        assert_eq!(merged, json!({"port": 2, "instances": 3, "args": ["b"], "env": {"NEW": "1"}}));
+        assert_eq!(
+            notes[4..],
+            ["preserved spec.instances: 3 (the manifest has 1)", "changed spec.port: 1 -> 2"]
+        );
+        assert_eq!(merge("spec", &base, &file, &merged, &mut notes), merged, "a repetition changes nothing");
+    }
+
+    fn plan<'a>(base: &'a LastApplied, live: &'a BTreeMap<String, Value>) -> Plan<'a> {
+        Plan { base, live, applied: LastApplied::default(), writes: Vec::new(), notes: Vec::new() }
+    }
+
+    #[test]
+    fn recreates_missing_resource_only_after_restore() {
+        let spec = json!({"port": 1});
+        let base = LastApplied { restored_at: None, specs: [("units/u".to_owned(), spec.clone())].into() };
+        let live = BTreeMap::new();
+        let mut plan = plan(&base, &live);
+        assert_eq!(plan.add_one::<UnitSpec>("u".to_owned(), &spec), None);
+        plan.applied.restored_at = Some(Timestamp::UNIX_EPOCH);
+        assert_eq!(plan.add_one::<UnitSpec>("u".to_owned(), &spec), Some(spec));
+        assert_eq!(plan.writes.len(), 1);
+    }
+
+    #[test]
+    fn rejects_omitted_live_data_center() {
+        let base = LastApplied { restored_at: None, specs: [("datacenters/a".to_owned(), json!({}))].into() };
+        let live = base.specs.clone();
+        assert!(plan(&base, &live).check_omitted().unwrap_err().message().contains("omits data center a"));
+        plan(&base, &BTreeMap::new()).check_omitted().unwrap();
+    }
+}

@@ -1,0 +1,127 @@
+//! Polls the status API until a starting platform is ready.
+
+use std::time::{Duration, Instant};
+
+use dujiang_api::status::Status;
+use dujiang_api::unit::Phase;
+use dujiang_api::validation::join;
+use dujiang_api::{DcId, UnitId};
+use dujiang_client::Client;
+
+use crate::manifest::Manifest;
+
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Allows for creating, cloning or recovering the databases. Startup continues after it expires.
+pub const SERVING_TIMEOUT: Duration = Duration::from_secs(180);
+
+/// Describes the parts of the manifest that do not serve yet, ignoring powered-off data centers.
+pub(super) fn missing(
+    manifest: &Manifest,
+    status: &Status,
+    is_off: impl Fn(&DcId) -> bool,
+) -> Option<String> {
+    let on = |dc: &&DcId| !is_off(dc);
+    let agents = manifest
+        .data_centers
+        .keys()
+        .filter(on)
+        .filter(|dc| !status.agents.get(*dc).is_some_and(|a| a.reporting));
+    let agents = join(agents);
+    if !agents.is_empty() {
+        return Some(format!("the agents of {agents}"));
+    }
+    let units: Vec<String> = manifest.units.keys().filter_map(|unit| not_serving(unit, status)).collect();
+    if !units.is_empty() {
+        return Some(units.join("; "));
+    }
+    let mut instances = Vec::new();
+    for dc in manifest.data_centers.keys().filter(on) {
+        let reported = status.agents.get(dc).map(|agent| &agent.instances);
+        let ready = |name: &str| {
+            reported.is_some_and(|reported| reported.iter().any(|(n, i)| of_application(n, name) && i.ready))
+        };
+        let apps = manifest.applications.iter().filter(|(_, app)| app.data_centers.contains(dc));
+        let names = apps.map(|(name, _)| name.as_str()).chain(["gateway"]);
+        instances.extend(names.filter(|name| !ready(name)).map(|name| format!("{name} in {dc}")));
+        let routes = status
+            .gateways
+            .get(dc)
+            .and_then(|g| g.report.as_ref())
+            .is_some_and(|r| r.table >= status.routing);
+        if !routes {
+            instances.push(format!("the routing table in {dc}"));
+        }
+    }
+    (!instances.is_empty()).then(|| instances.join(", "))
+}
+
+/// Polls until `missing` returns `None`. After `timeout`, the error describes what is still missing.
+pub async fn wait(
+    client: &Client,
+    timeout: Duration,
+    progress: impl Fn(&str),
+    missing: impl Fn(&Status) -> Option<String>,
+) -> Result<Status, String> {
+    let deadline = Instant::now() + timeout;
+    loop {
+        let expired = Instant::now() > deadline;
+        let message = match client.get::<Status>("/v1/status").await {
+            Ok(status) => match missing(&status) {
+                Some(missing) => format!("waiting for {missing}"),
+                None => return Ok(status),
+            },
+            Err(error) if expired || matches!(error.status(), Some(401 | 403)) => {
+                return Err(error.to_string());
+            }
+            Err(_) => "waiting for the control plane".to_owned(),
+        };
+        if expired {
+            return Err(message);
+        }
+        progress(&message);
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Names a unit, or a process of a reporting agent, that is not ready. Needs no manifest.
+pub fn starting(status: &Status) -> Option<String> {
+    let mut instances =
+        status.agents.values().filter(|agent| agent.reporting).flat_map(|agent| &agent.instances).peekable();
+    if instances.peek().is_none() {
+        return Some("the agents".to_owned());
+    }
+    let unit = status.units.keys().find_map(|unit| not_serving(unit, status));
+    unit.or_else(|| instances.find(|(_, instance)| !instance.ready).map(|(name, _)| name.clone()))
+}
+
+/// Instances are named after their application, with a number if there are several.
+fn of_application(instance: &str, application: &str) -> bool {
+    let rest = instance.strip_prefix(application);
+    rest.is_some_and(|rest| {
+        rest.is_empty() || rest.strip_prefix('-').is_some_and(|n| n.bytes().all(|b| b.is_ascii_digit()))
+    })
+}
+
+fn not_serving(unit: &UnitId, status: &Status) -> Option<String> {
+    let Some(view) = status.units.get(unit) else { return Some(format!("{unit} to be created")) };
+    match view.unit.status.phase {
+        Phase::Serving => None,
+        _ if view.waiting.is_empty() => Some(format!("{unit} ({})", view.unit.status.phase)),
+        _ => Some(format!("{unit} ({}: {})", view.unit.status.phase, view.waiting)),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn matches_instances_by_application_name() {
+        assert!(
+            of_application("shop", "shop")
+                && of_application("shop-0", "shop")
+                && of_application("shop-12", "shop")
+        );
+        assert!(!of_application("shop-admin", "shop") && !of_application("sho", "shop"));
+    }
+}

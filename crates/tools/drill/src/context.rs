@@ -1,0 +1,120 @@
+//! The state of a running drill, and the actions that its scenarios share.
+
+use std::time::Duration;
+
+use dujiang_api::DcId;
+use dujiang_api::operation::Operation;
+use dujiang_api::status::Status;
+use dujiang_client::Client;
+use dujiang_devcluster::Failure;
+use jiff::Timestamp;
+use serde::de::{DeserializeOwned, IgnoredAny};
+use tokio::time::{Instant, sleep_until};
+
+use crate::environment::Environment;
+use crate::faults::PowerFailure;
+use crate::health::ClientExt as _;
+use crate::hook::Hook;
+use crate::journal::now_us;
+use crate::outage::Fault;
+use crate::processes;
+use crate::protocol::WorkloadRequest;
+use crate::recorder::Recorder;
+use crate::report::Report;
+use crate::scenario::Options;
+
+/// Far above any target, so that a missed target is measured instead of cut off.
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
+/// Allows for base backups of the rejoining replicas.
+pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
+pub(crate) const CANCELLED: &str = "the drill was cancelled";
+
+pub(crate) struct DrillContext<'a> {
+    pub(crate) environment: &'a Environment,
+    pub(crate) options: &'a Options,
+    /// Duration of the fault, or the pause between moves.
+    pub(crate) duration: Duration,
+    pub(crate) client: Client,
+    pub(crate) progress: &'a dyn Fn(&str),
+    pub(crate) recorder: Option<&'a Recorder>,
+    /// Idempotency key prefix of the workload.
+    pub(crate) run: String,
+    pub(crate) workload: Option<Hook>,
+    pub(crate) power_failure: Option<PowerFailure>,
+    pub(crate) fault: Fault,
+    pub(crate) report: Report,
+}
+
+pub(crate) fn cancelled_early() -> Failure {
+    Failure::failed(format!("{CANCELLED} before the fault was injected"))
+}
+
+impl DrillContext<'_> {
+    /// Reports progress and adds an event to the operation.
+    pub(crate) fn event(&self, operation: &mut Operation, name: &str, message: &str) {
+        (self.progress)(message);
+        operation.status.log(name, message, Timestamp::now());
+        if let Some(recorder) = self.recorder {
+            recorder.publish(&operation.status);
+        }
+    }
+
+    pub(crate) async fn call_workload<T: DeserializeOwned>(
+        &mut self,
+        request: WorkloadRequest,
+    ) -> Result<T, Failure> {
+        self.workload
+            .as_mut()
+            .ok_or_else(|| Failure::failed("the workload is not running"))?
+            .call(&request)
+            .await
+    }
+
+    pub(crate) async fn notify_workload(&mut self, request: WorkloadRequest) -> Result<(), Failure> {
+        self.call_workload::<IgnoredAny>(request).await.map(drop)
+    }
+
+    pub(crate) async fn wait_for(
+        &self,
+        timeout: Duration,
+        unmet: impl Fn(&Status) -> Option<String>,
+    ) -> Result<Status, Failure> {
+        let report = |reason: &String| (self.progress)(&format!("waiting: {reason}"));
+        self.client.wait_for(timeout, |status| unmet(status).inspect(report)).await
+    }
+
+    /// Records an error as a failure of the drill, which continues.
+    pub(crate) fn tolerate<T>(&mut self, result: Result<T, Failure>) -> Option<T> {
+        result.map_err(|failure| self.report.failures.push(failure.message().to_owned())).ok()
+    }
+
+    /// Sleeps until `deadline` or cancellation.
+    pub(crate) async fn sleep_until(&self, deadline: Instant) {
+        self.options.cancel.run_until_cancelled(sleep_until(deadline)).await;
+    }
+
+    /// Powers data centers off and returns the time of the injection.
+    pub(crate) fn power_off(
+        &mut self,
+        operation: &mut Operation,
+        data_centers: Vec<DcId>,
+    ) -> Result<Instant, Failure> {
+        let names = data_centers.iter().map(DcId::as_str).collect::<Vec<_>>().join(" and ");
+        let failed = |error| Failure::because(format!("cannot power off {names}"), &error);
+        // Count first, because the supervisor kills them too.
+        for dc in &data_centers {
+            self.report.killed += processes::find(&self.environment.data, Some(dc)).map_err(failed)?.len();
+        }
+        self.event(
+            operation,
+            "injected",
+            &format!("killing the {} processes of {names}", self.report.killed),
+        );
+        let injected_at = Instant::now();
+        self.fault.injected_us = now_us();
+        self.power_failure =
+            Some(PowerFailure::inject(&self.environment.data, data_centers).map_err(failed)?);
+        self.fault.dead_us = now_us();
+        Ok(injected_at)
+    }
+}

@@ -1,0 +1,109 @@
+//! Scenarios that automatic failover must handle: the loss of a data center and the crash of a primary.
+
+use std::io;
+
+use dujiang_api::operation::Operation;
+use dujiang_api::status::Status;
+use dujiang_api::{DcId, UnitId};
+use dujiang_devcluster::Failure;
+use nix::sys::signal::Signal;
+use tokio::time::Instant;
+
+use crate::context::{DrillContext, WAIT_TIMEOUT};
+use crate::health::{ClientExt as _, Goal};
+use crate::journal::now_us;
+use crate::outage::{self, UnitOutage};
+use crate::processes;
+use crate::protocol::WorkloadRequest;
+
+/// Recovery time objectives. Losing the leader takes longer, because its successor counts leases from the last heartbeat.
+const DC_LOSS_RTO_MS: f64 = 5_000.0;
+const LEADER_LOSS_RTO_MS: f64 = 6_000.0;
+const PRIMARY_CRASH_RTO_MS: f64 = 2_000.0;
+
+pub(crate) async fn dc_loss(
+    context: &mut DrillContext<'_>,
+    operation: &mut Operation,
+    before: &Status,
+    dc: &DcId,
+) -> Result<(), Failure> {
+    context.report.limit_ms =
+        Some(if before.leader == dc.as_str() { LEADER_LOSS_RTO_MS } else { DC_LOSS_RTO_MS });
+    context.fault.dc = Some(dc.clone());
+    let injected_at = context.power_off(operation, vec![dc.clone()])?;
+    await_failover(context, operation, before, injected_at, |unit| before.units[unit].unit.status.home == *dc)
+        .await
+}
+
+pub(crate) async fn primary_crash(
+    context: &mut DrillContext<'_>,
+    operation: &mut Operation,
+    before: &Status,
+    unit: &UnitId,
+) -> Result<(), Failure> {
+    let home = &before.units[unit].unit.status.home;
+    context.report.subject = format!("{} in {home}", context.report.subject);
+    context.event(operation, "injected", &format!("killing the primary of {unit} in {home}"));
+    let failed =
+        |error: io::Error| Failure::because(format!("cannot kill the primary of {unit} in {home}"), &error);
+    let postmaster = processes::postmaster(&context.environment.data, home, unit).map_err(failed)?;
+    let postmaster = postmaster.ok_or_else(|| failed(io::Error::other("it is not running")))?;
+    context.fault.injected_us = now_us();
+    postmaster.signal(Signal::SIGKILL).map_err(failed)?;
+    (context.report.killed, context.report.limit_ms) = (1, Some(PRIMARY_CRASH_RTO_MS));
+    await_failover(context, operation, before, Instant::now(), |name| name == unit).await
+}
+
+async fn await_failover(
+    context: &mut DrillContext<'_>,
+    operation: &mut Operation,
+    before: &Status,
+    injected_at: Instant,
+    is_affected: impl Fn(&UnitId) -> bool,
+) -> Result<(), Failure> {
+    context.notify_workload(WorkloadRequest::AfterFault).await?;
+    for (name, view) in before.units.iter().filter(|(name, _)| context.environment.units.contains_key(*name))
+    {
+        let home_before = Some(view.unit.status.home.clone());
+        context.report.units.insert(
+            name.clone(),
+            UnitOutage { affected: is_affected(name), home_before, ..UnitOutage::default() },
+        );
+    }
+    // Units appear to serve until the control plane detects the fault, so wait for a new epoch too.
+    let unmet = |now: &Status| {
+        let epoch = |status: &Status, name| status.units.get(name).map(|view| view.unit.status.epoch);
+        let stale =
+            before.units.keys().find(|name| is_affected(name) && epoch(now, *name) <= epoch(before, *name));
+        stale.map(|name| format!("{name} has not failed over yet")).or_else(|| Goal::Serving.unmet(now))
+    };
+    let serving = context.options.cancel.run_until_cancelled(context.wait_for(WAIT_TIMEOUT, unmet)).await;
+    if serving.and_then(|result| context.tolerate(result)).is_some() {
+        let seconds = injected_at.elapsed().as_secs_f64();
+        context.report.serving_after_s = Some(seconds);
+        context.event(operation, "served", &format!("all units served after {seconds:.1} s"));
+    }
+    context.sleep_until(injected_at + context.duration).await;
+    Ok(())
+}
+
+/// Completes each unit's outage from the journal.
+pub(crate) async fn measure(context: &mut DrillContext<'_>) -> Result<(), Failure> {
+    let mut measured = outage::by_unit(&context.options.journal, &context.run, &context.fault)?;
+    let after = context.client.status().await.ok();
+    for (name, unit) in &mut context.report.units {
+        let home_after =
+            after.as_ref().and_then(|after| Some(after.units.get(name)?.unit.status.home.clone()));
+        let outage = measured.remove(name).unwrap_or_else(|| {
+            context.report.failures.push(format!("the workload sent no request to {name}"));
+            UnitOutage::default()
+        });
+        *unit = UnitOutage {
+            affected: unit.affected,
+            home_before: unit.home_before.take(),
+            home_after,
+            ..outage
+        };
+    }
+    Ok(())
+}

@@ -1,0 +1,65 @@
+//! Power failures and process freezes. Both are guards that heal on drop, so an interrupted drill leaves no fault behind.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use dujiang_api::DcId;
+use dujiang_devcluster::DataDir;
+use dujiang_service::files;
+use nix::sys::signal::Signal;
+
+use crate::processes::{self, Process};
+
+/// Powers a data center on or off. The supervisor kills, and does not restart, a data center that is off.
+pub fn set_power(data: &Path, dc: &DcId, on: bool) -> io::Result<()> {
+    let marker = DataDir::open(data).map_err(io::Error::other)?.power_off_marker(dc);
+    if on { files::remove_file(&marker) } else { fs::write(marker, "") }
+}
+
+/// Data centers that stay powered off until this is dropped.
+pub(crate) struct PowerFailure {
+    data: PathBuf,
+    data_centers: Vec<DcId>,
+}
+
+impl PowerFailure {
+    /// Powers the data centers off and waits until their processes have exited.
+    pub(crate) fn inject(data: &Path, data_centers: Vec<DcId>) -> io::Result<Self> {
+        let failure = Self { data: data.to_owned(), data_centers };
+        failure.data_centers.iter().try_for_each(|dc| set_power(data, dc, false))?;
+        failure.data_centers.iter().try_for_each(|dc| processes::kill_all(data, Some(dc)).map(drop))?;
+        Ok(failure)
+    }
+}
+
+impl Drop for PowerFailure {
+    fn drop(&mut self) {
+        for dc in &self.data_centers {
+            if let Err(error) = set_power(&self.data, dc, true) {
+                eprintln!("cannot power {dc} on: {error}");
+            }
+        }
+    }
+}
+
+/// Processes that stay stopped until this is dropped.
+#[derive(Debug)]
+pub struct Freeze(Vec<Process>);
+
+impl Freeze {
+    /// Sends SIGSTOP to each process.
+    pub fn inject(processes: Vec<Process>) -> io::Result<Self> {
+        let freeze = Self(processes);
+        freeze.0.iter().try_for_each(|process| process.signal(Signal::SIGSTOP))?;
+        Ok(freeze)
+    }
+}
+
+impl Drop for Freeze {
+    fn drop(&mut self) {
+        for process in &self.0 {
+            // This cannot fail where SIGSTOP succeeded.
+            let _ = process.signal(Signal::SIGCONT);
+        }
+    }
+}

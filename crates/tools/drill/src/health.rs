@@ -1,0 +1,128 @@
+//! Polls the control plane until units serve or are fully replicated, and requests the operations that drills need.
+
+use std::path::Path;
+use std::time::Duration;
+
+use dujiang_api::operation::{Move, Operation, OperationSpec, Params};
+use dujiang_api::report::ReplicaState;
+use dujiang_api::status::{Status, UnitView};
+use dujiang_api::unit::Phase;
+use dujiang_api::{DcId, UnitId};
+use dujiang_client::{Client, Method};
+use dujiang_devcluster::{Failure, RunState, operator_file};
+use dujiang_pki::Identity;
+use tokio::time::{Instant, sleep};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A working server responds within milliseconds.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A state of the platform to wait for.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Goal {
+    /// Every unit serves.
+    Serving,
+    /// In addition, every replica is in its sync set and every agent and gateway reports.
+    Healthy,
+}
+
+impl Goal {
+    /// The first reason why the platform is not in this state, if any.
+    pub fn unmet(self, status: &Status) -> Option<String> {
+        let unit =
+            status.units.iter().find_map(|(name, view)| Some(format!("{name} {}", self.unmet_by(view)?)));
+        if unit.is_some() || self == Self::Serving {
+            return unit;
+        }
+        let agents = status.agents.iter().map(|(dc, view)| ("agent", dc, view.reporting));
+        let gateways = status.gateways.iter().map(|(dc, view)| ("gateway", dc, view.reporting));
+        let (process, dc, _) = agents.chain(gateways).find(|(_, _, reporting)| !reporting)?;
+        Some(format!("the {process} of {dc} is not reporting"))
+    }
+
+    /// The first reason why one unit is not in this state, if any.
+    pub fn unmet_by(self, view: &UnitView) -> Option<String> {
+        let (spec, status) = (&view.unit.spec, &view.unit.status);
+        if status.phase != Phase::Serving {
+            return Some(format!("is {}", status.phase));
+        }
+        if self == Self::Serving {
+            return None;
+        }
+        let home = view.replicas.get(&status.home).filter(|replica| replica.reporting);
+        let state = home.and_then(|replica| replica.report.as_ref()).map(|report| &report.state);
+        let Some(ReplicaState::Primary { epoch, open: true, confirmed, standbys }) = state else {
+            return Some(format!("has no primary accepting connections in {}", status.home));
+        };
+        if *epoch != status.epoch || confirmed.as_ref() != status.desired_set() {
+            return Some("has an unconfirmed sync set".to_owned());
+        }
+        let in_sync = |dc: &DcId| {
+            standbys.get(dc).is_some_and(|standby| standby.streaming)
+                && confirmed.as_ref().is_some_and(|set| set.members.contains(dc))
+        };
+        let absent = spec.replicas.iter().find(|dc| **dc != status.home && !in_sync(dc));
+        absent.map(|dc| format!("is waiting for its replica in {dc}"))
+    }
+}
+
+/// A client of the platform running in `data`, with the certificate `identity` or the default operator's.
+pub fn connect(data: &Path, identity: Option<&Path>) -> Result<Client, Failure> {
+    let endpoints = RunState::read(data)?.control;
+    let file = identity.map_or_else(|| operator_file(data), Path::to_owned);
+    Ok(Client::new(&endpoints, &Identity::from_file(&file).map_err(Failure::file("read", &file))?)?)
+}
+
+/// Status polling and operation requests on the API client.
+#[expect(async_fn_in_trait, reason = "only implemented for `Client`")]
+pub trait ClientExt {
+    /// The platform's current status.
+    async fn status(&self) -> Result<Status, Failure>;
+
+    /// Requests an operation.
+    async fn submit(&self, params: &impl Params) -> Result<Operation, Failure>;
+
+    /// Reads an operation.
+    async fn operation(&self, name: &str) -> Result<Operation, Failure>;
+
+    /// Requests a planned move.
+    async fn request_move(&self, unit: &UnitId, to: &DcId) -> Result<Operation, Failure> {
+        self.submit(&Move { unit: unit.clone(), to: to.clone() }).await
+    }
+
+    /// Polls until `unmet` returns `None`, tolerating an unreachable control plane. A timeout reports the last reason.
+    async fn wait_for(
+        &self,
+        timeout: Duration,
+        unmet: impl Fn(&Status) -> Option<String>,
+    ) -> Result<Status, Failure> {
+        let deadline = Instant::now() + timeout;
+        loop {
+            let reason = match self.status().await {
+                Ok(status) => match unmet(&status) {
+                    None => return Ok(status),
+                    Some(reason) => reason,
+                },
+                Err(failure) => failure.message().to_owned(),
+            };
+            if Instant::now() >= deadline {
+                return Err(Failure::failed(format!("timed out after {} s: {reason}", timeout.as_secs())));
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+impl ClientExt for Client {
+    async fn status(&self) -> Result<Status, Failure> {
+        Ok(self.request(Method::GET, "/v1/status").timeout(STATUS_TIMEOUT).json().await?)
+    }
+
+    async fn submit(&self, params: &impl Params) -> Result<Operation, Failure> {
+        Ok(self.post("/v1/operations", &OperationSpec::new(params)).await?)
+    }
+
+    async fn operation(&self, name: &str) -> Result<Operation, Failure> {
+        Ok(self.resources::<OperationSpec>().get(name).await?)
+    }
+}

@@ -1,0 +1,79 @@
+//! Allows one drill per platform at a time, and cancels it on a signal or on `dujiang drill stop`.
+
+use std::fs::{self, File, TryLockError};
+use std::io;
+use std::path::Path;
+use std::time::Duration;
+
+use dujiang_devcluster::Failure;
+use dujiang_service::files;
+use tokio::signal::unix::{SignalKind, signal};
+use tokio_util::sync::CancellationToken;
+
+use crate::environment::no_platform;
+
+const LOCK_FILE: &str = "run/drill.lock";
+const STOP_FILE: &str = "run/drill-stop";
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// An exclusive file lock, which the kernel releases when its process exits.
+pub(crate) struct DrillLock {
+    _file: File,
+}
+
+impl DrillLock {
+    pub(crate) fn acquire(data: &Path) -> Result<Self, Failure> {
+        Self::try_acquire(data)?.ok_or_else(|| {
+            Failure::rejected("a drill is already running").hint("`dujiang drill stop` cancels it")
+        })
+    }
+
+    fn try_acquire(data: &Path) -> Result<Option<Self>, Failure> {
+        let failed = |error: io::Error| match error.kind() {
+            io::ErrorKind::NotFound => no_platform(data),
+            _ => Failure::because(format!("cannot lock {}", data.join(LOCK_FILE).display()), &error),
+        };
+        let file = File::options().create(true).append(true).open(data.join(LOCK_FILE)).map_err(failed)?;
+        match file.try_lock() {
+            // The previous drill may have ended before it saw a stop request.
+            Ok(()) => {
+                files::remove_file(&data.join(STOP_FILE)).map(|()| Some(Self { _file: file })).map_err(failed)
+            }
+            Err(TryLockError::WouldBlock) => Ok(None),
+            Err(TryLockError::Error(error)) => Err(failed(error)),
+        }
+    }
+}
+
+/// Runs `drills` under the drill lock. A stop request or the first signal cancels the token; a second signal drops the future.
+pub async fn run_exclusive<T>(
+    data: &Path,
+    drills: impl AsyncFnOnce(&CancellationToken) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let _lock = DrillLock::acquire(data)?;
+    let listen = |kind| signal(kind).map_err(|e| Failure::because("cannot install a signal handler", &e));
+    let (mut interrupt, mut terminate) = (listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?);
+    let cancel = CancellationToken::new();
+    let mut drills = Box::pin(drills(&cancel));
+    let mut signals = 0;
+    while signals < 2 {
+        tokio::select! {
+            result = &mut drills => return result,
+            _ = interrupt.recv() => signals += 1,
+            _ = terminate.recv() => signals += 1,
+            () = tokio::time::sleep(POLL_INTERVAL) => {}
+        }
+        if signals > 0 || data.join(STOP_FILE).exists() {
+            cancel.cancel();
+        }
+    }
+    Err(Failure::failed("the drill was aborted: the fault is healed, and there is no report"))
+}
+
+/// Requests cancellation of the running drill. Works without the control plane.
+pub fn request_stop(data: &Path) -> Result<(), Failure> {
+    if DrillLock::try_acquire(data)?.is_some() {
+        return Err(Failure::failed(format!("no drill is running on the platform in {}", data.display())));
+    }
+    fs::write(data.join(STOP_FILE), "").map_err(|e| Failure::because("cannot write the stop request", &e))
+}

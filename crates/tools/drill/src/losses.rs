@@ -1,0 +1,307 @@
+//! Reports the data loss of a forced promotion by joining decoded loss manifests with the gateways' response journals.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::fs::File;
+use std::io::{self, BufRead as _, BufReader};
+use std::path::{Path, PathBuf};
+
+use dujiang_api::UnitId;
+use dujiang_api::loss::{
+    ID_PREFIX, LOSSES_FILE, LossManifest, RESPONSES_FILE, ROTATED_EXTENSION, ResponseRecord,
+};
+use dujiang_api::protocol::client_key;
+use dujiang_api::unit::UnverifiedInterval;
+use dujiang_devcluster::Failure;
+use dujiang_service::files::read_json;
+use serde::Serialize;
+
+use crate::environment::{Environment, subdirs};
+use crate::hook::Hook;
+use crate::protocol::{DecodeRequest, DecodedLosses, LostRecord};
+
+/// Whether the client received a successful response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Acknowledged {
+    /// A gateway returned success.
+    Yes,
+    /// Every response was a rejection.
+    No,
+    /// The response was indeterminate or is not in any journal.
+    Unknown,
+}
+
+/// The proposed handling of a lost record.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Action {
+    /// Apply the correction, because the write was acknowledged.
+    Reapply,
+    /// Confirm with the client whether to apply the correction.
+    Confirm,
+    /// None: the record is present again, or the client saw a rejection.
+    None,
+}
+
+/// A lost record and its assessment.
+#[derive(Debug, Serialize)]
+pub struct LostWrite {
+    /// The record. Its correction is empty if no action is needed.
+    #[serde(flatten)]
+    pub record: LostRecord,
+    /// Whether the client saw a success.
+    pub acknowledged: Acknowledged,
+    /// The proposed handling.
+    pub action: Action,
+}
+
+/// The known data loss of one unit.
+#[derive(Debug, Default, Serialize)]
+pub struct LossReport {
+    /// The loss manifests that were read.
+    pub manifests: Vec<PathBuf>,
+    /// Names of each record's values.
+    pub columns: Vec<String>,
+    /// The lost records.
+    pub lost: Vec<LostWrite>,
+    /// Reasons why the list may be incomplete.
+    pub unknown: Vec<String>,
+}
+
+impl LossReport {
+    /// Reads and decodes the unit's loss manifests. `unverified` intervals that no manifest covers are reported as unknown.
+    pub async fn read(
+        environment: &Environment,
+        unit: &UnitId,
+        unverified: &[UnverifiedInterval],
+    ) -> Result<Self, Failure> {
+        let (data, decoder) = (&environment.data, &environment.hooks.loss_decoder);
+        let (files, manifests): (Vec<_>, Vec<_>) =
+            manifests(data, unit).map_err(Failure::file("read", data))?.into_iter().unzip();
+        let uncovered = unverified.iter().filter(|interval| {
+            !manifests
+                .iter()
+                .any(|manifest| manifest.dc == interval.dc && manifest.epoch == Some(interval.epoch))
+        });
+        let mut unknown: Vec<_> = uncovered.map(ToString::to_string).collect();
+        for (file, manifest) in files.iter().zip(&manifests) {
+            if let Some(reason) = &manifest.incomplete {
+                unknown.push(format!("{} is incomplete: {reason}", file.display()));
+            } else if decoder.is_empty() && manifest.transactions > 0 {
+                unknown.push(format!(
+                    "{} cannot be decoded: the application declares no hooks.loss_decoder",
+                    file.display()
+                ));
+            }
+        }
+        let mut result = DecodedLosses::default();
+        if !decoder.is_empty() {
+            let request = DecodeRequest { environment: environment.clone(), unit: unit.clone(), manifests };
+            result = Hook::start(environment, "loss_decoder", decoder)?.call(&request).await?;
+        }
+        let lost = Responses::read(data, unit).map_err(Failure::file("read", data))?.assess(result.records);
+        Ok(Self { manifests: files, columns: result.columns, lost, unknown })
+    }
+
+    /// A header row followed by one row per record.
+    pub fn rows(&self) -> Vec<Vec<String>> {
+        let row = |head: [&str; 2], values: &[String], tail: [&str; 4]| {
+            head.into_iter().chain(values.iter().map(String::as_str)).chain(tail).map(str::to_owned).collect()
+        };
+        let mut rows =
+            vec![row(["id", "key"], &self.columns, ["acknowledged", "present", "action", "correction"])];
+        for LostWrite { record, acknowledged, action } in &self.lost {
+            let [acknowledged, action] =
+                [format!("{acknowledged:?}"), format!("{action:?}")].map(|name| name.to_lowercase());
+            let head = [&record.id, record.key.as_deref().unwrap_or_default()];
+            rows.push(row(
+                head,
+                &record.values,
+                [&acknowledged, &record.present.to_string(), &action, &record.correction],
+            ));
+        }
+        rows
+    }
+
+    /// [`Self::rows`] as CSV, with client-supplied text escaped against spreadsheet formula injection.
+    pub fn to_csv(&self) -> io::Result<Vec<u8>> {
+        let mut writer = csv::Writer::from_writer(Vec::new());
+        for row in self.rows() {
+            writer.write_record(
+                row.into_iter()
+                    .map(|cell| if cell.starts_with(['=', '+', '@']) { format!("'{cell}") } else { cell }),
+            )?;
+        }
+        writer.into_inner().map_err(csv::IntoInnerError::into_error)
+    }
+}
+
+/// The unit's loss manifests from all data centers, with their paths.
+pub fn manifests(data: &Path, unit: &UnitId) -> io::Result<Vec<(PathBuf, LossManifest)>> {
+    let mut manifests = Vec::new();
+    for dc in subdirs(&data.join("dc"))? {
+        let dirs = subdirs(&dc.join(format!("units/{unit}/diverged-wal")))?;
+        // The agent is still writing a `.new` directory.
+        for dir in dirs.iter().filter(|dir| dir.extension().is_none_or(|extension| extension != "new")) {
+            let file = dir.join(LOSSES_FILE);
+            manifests.extend(read_json(&file)?.map(|manifest| (file, manifest)));
+        }
+    }
+    Ok(manifests)
+}
+
+/// The journaled responses of one unit.
+#[derive(Default)]
+struct Responses {
+    statuses: BTreeMap<String, BTreeSet<u16>>,
+    /// ID prefixes of the records that successful bulk requests wrote.
+    written: BTreeSet<String>,
+}
+
+impl Responses {
+    fn read(data: &Path, unit: &UnitId) -> io::Result<Self> {
+        let mut responses = Self::default();
+        let journals =
+            subdirs(&data.join("dc"))?.into_iter().map(|dc| dc.join("gateway").join(RESPONSES_FILE));
+        for path in journals.flat_map(|path| [path.with_extension(ROTATED_EXTENSION), path]) {
+            let file = match File::open(path) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
+                file => file?,
+            };
+            for line in BufReader::new(file).lines() {
+                // A killed gateway may leave a truncated line.
+                let record = serde_json::from_str::<ResponseRecord>(&line?).ok();
+                let Some(record) = record.filter(|record| record.unit == *unit) else { continue };
+                if (200..300).contains(&record.status) {
+                    responses
+                        .written
+                        .extend(record.written.iter().flat_map(|ids| ids.split(',')).map(str::to_owned));
+                }
+                responses.statuses.entry(record.key).or_default().insert(record.status);
+            }
+        }
+        Ok(responses)
+    }
+
+    fn acknowledged(&self, record: &LostRecord) -> Acknowledged {
+        if record.id.get(..ID_PREFIX).is_some_and(|prefix| self.written.contains(prefix)) {
+            return Acknowledged::Yes;
+        }
+        let Some(key) = &record.key else { return Acknowledged::Unknown };
+        // Responses that the gateway produced itself, such as timeouts, are journaled without the caller's scope.
+        let unscoped = self.statuses.get(client_key(key));
+        let rejected = |statuses: &BTreeSet<u16>| statuses.iter().all(|status| (400..500).contains(status));
+        match self.statuses.get(key) {
+            Some(statuses) if statuses.iter().any(|status| (200..300).contains(status)) => Acknowledged::Yes,
+            Some(statuses) if rejected(statuses) && unscoped.is_none_or(rejected) => Acknowledged::No,
+            // A missing line proves nothing: journals rotate, and a killed gateway loses its buffer.
+            _ => Acknowledged::Unknown,
+        }
+    }
+
+    fn assess(&self, mut records: Vec<LostRecord>) -> Vec<LostWrite> {
+        // A restarted rewind writes a second manifest with the same records.
+        let mut ids = BTreeSet::new();
+        records.retain(|record| ids.insert(record.id.clone()));
+        let assess = |mut record: LostRecord| {
+            let acknowledged = self.acknowledged(&record);
+            let action = match (record.present, acknowledged) {
+                (false, Acknowledged::Yes) => Action::Reapply,
+                (false, Acknowledged::Unknown) => Action::Confirm,
+                _ => {
+                    record.correction.clear();
+                    Action::None
+                }
+            };
+            LostWrite { record, acknowledged, action }
+        };
+        records.into_iter().map(assess).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_api::{Lsn, Position};
+    use serde_json::json;
+
+    use super::*;
+
+    fn record(id: &str, key: &str) -> LostRecord {
+        let values = vec!["=1,\"x\"".to_owned()];
+        LostRecord {
+            id: id.into(),
+            key: Some(key.into()),
+            values,
+            present: key == "retried",
+            correction: "fix".into(),
+        }
+    }
+
+    #[test]
+    fn scopes_responses_to_caller() {
+        let statuses = [("~li 1", 201), ("~wu 1", 422), ("~wu 2", 409), ("2", 504)];
+        let statuses = statuses.map(|(key, status)| (key.to_owned(), BTreeSet::from([status]))).into();
+        let responses = Responses { statuses, ..Responses::default() };
+        assert_eq!(
+            ["~li 1", "~wu 1", "~gu 1", "~wu 2"].map(|key| responses.acknowledged(&record("id", key))),
+            [Acknowledged::Yes, Acknowledged::No, Acknowledged::Unknown, Acknowledged::Unknown]
+        );
+    }
+
+    #[test]
+    fn proposes_action_for_each_lost_record() {
+        let dir = tempfile::tempdir().unwrap();
+        let unit = UnitId::new("unit-1").unwrap();
+        let write = |path: &str, text: &str| {
+            let path = dir.path().join(path);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        };
+        let end = Position { timeline: 2, flushed: Lsn(9) };
+        let manifest =
+            json!({"unit": unit, "dc": "a", "fork": Lsn(1), "end": end, "transactions": 4, "rows": {}});
+        write("dc/a/units/unit-1/diverged-wal/1/losses.json", &manifest.to_string());
+        write("dc/a/units/unit-1/diverged-wal/2.new/losses.json", "partial");
+        assert_eq!(manifests(dir.path(), &unit).unwrap().len(), 1);
+
+        let bulk_id = "0190a1b2-c3d4-7e5f-8a6b-7c8d9e0f0001";
+        let line = |key: &str, status: u16| {
+            let written = (key == "bulk").then_some(&bulk_id[..ID_PREFIX]);
+            json!({"at": "t", "unit": unit, "epoch": 1, "key": key, "status": status, "written": written})
+                .to_string()
+        };
+        write("dc/a/gateway/responses.older.jsonl", &line("ok", 504));
+        let lines = [
+            line("ok", 201),
+            line("rejected", 422),
+            line("timeout", 504),
+            line("bulk", 200),
+            "{partial".into(),
+        ];
+        write("dc/b/gateway/responses.jsonl", &lines.join("\n"));
+        let mut records = Vec::from(
+            ["ok", "ok", "rejected", "timeout", "unjournaled", "retried"].map(|key| record(key, key)),
+        );
+        records.push(record(bulk_id, "item-1"));
+        let lost = Responses::read(dir.path(), &unit).unwrap().assess(records);
+        assert_eq!(
+            lost.iter()
+                .map(|lost| (lost.acknowledged, lost.action, lost.record.correction.as_str()))
+                .collect::<Vec<_>>(),
+            [
+                (Acknowledged::Yes, Action::Reapply, "fix"),
+                (Acknowledged::No, Action::None, ""),
+                (Acknowledged::Unknown, Action::Confirm, "fix"),
+                (Acknowledged::Unknown, Action::Confirm, "fix"),
+                (Acknowledged::Unknown, Action::None, ""),
+                (Acknowledged::Yes, Action::Reapply, "fix"),
+            ]
+        );
+        let csv =
+            LossReport { columns: vec!["text".into()], lost, ..LossReport::default() }.to_csv().unwrap();
+        assert_eq!(
+            String::from_utf8(csv).unwrap().lines().nth(1),
+            Some(r#"ok,ok,"'=1,""x""",yes,false,reapply,fix"#)
+        );
+    }
+}

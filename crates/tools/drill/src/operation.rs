@@ -1,0 +1,109 @@
+//! Runs a drill as an operation: requests it, waits for four-eyes approval if required, and executes it.
+
+use std::path::Path;
+use std::time::Duration;
+
+use dujiang_api::drill::Drill;
+use dujiang_api::operation::{Operation, OperationSpec, OperationState};
+use dujiang_client::{Client, Method};
+use dujiang_devcluster::Failure;
+use jiff::Timestamp;
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use crate::context::cancelled_early;
+use crate::environment::Environment;
+use crate::health::ClientExt as _;
+use crate::report::Report;
+use crate::scenario::{Options, Scenario};
+use crate::workflow;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+pub(crate) const INTERRUPTED: &str = "the drill's process was interrupted";
+
+/// Requests a drill, runs it in this process and submits its evidence. The caller holds the drill lock.
+pub async fn request_and_run(
+    client: &Client,
+    environment: &Environment,
+    scenario: &Scenario,
+    options: &Options,
+    progress: &dyn Fn(&str),
+) -> Result<Report, Failure> {
+    let mut operation = None;
+    if let Some(params) = scenario.to_params(options) {
+        let requested = request(client, &environment.data, &params).await?;
+        operation = Some(await_approval(client, requested, &options.cancel).await?);
+    }
+    workflow::execute(environment, scenario, options, progress, Some(client), operation).await
+}
+
+/// Runs the pending drill operation `name` and submits its evidence. The caller holds the drill lock.
+pub async fn execute(
+    client: &Client,
+    data: &Path,
+    name: &str,
+    cancel: &CancellationToken,
+    progress: &dyn Fn(&str),
+) -> Result<Report, Failure> {
+    let operation = client.operation(name).await?;
+    let params =
+        operation.spec.parse::<Drill>().filter(|_| operation.status.state == OperationState::Pending);
+    let params = params.ok_or_else(|| Failure::usage(format!("{name} is not a pending drill")))?;
+    let (scenario, load, duration) = Scenario::from_params(&params)?;
+    let environment = match scenario.environment(data, None) {
+        Ok(environment) => environment,
+        Err(failure) => {
+            return workflow::roll_back(client, data, name, failure.message()).await.and(Err(failure));
+        }
+    };
+    let options = Options { load, duration, ..Options::new(data, &environment.application, cancel) };
+    workflow::execute(&environment, &scenario, &options, progress, Some(client), Some(operation)).await
+}
+
+/// Requests a drill, or reuses an identical request that awaits approval.
+async fn request(client: &Client, data: &Path, params: &Drill) -> Result<Operation, Failure> {
+    let mut awaiting = None;
+    for operation in client.resources::<OperationSpec>().list(None).await? {
+        match (operation.spec.parse::<Drill>(), operation.status.state) {
+            // This process holds the lock, so no drill is actually running.
+            (Some(_), OperationState::Running) => {
+                workflow::roll_back(client, data, operation.name(), INTERRUPTED).await?;
+            }
+            (Some(other), OperationState::Awaiting) if other == *params => awaiting = Some(operation),
+            _ => {}
+        }
+    }
+    match awaiting {
+        Some(operation) => Ok(operation),
+        None => client.submit(params).await,
+    }
+}
+
+async fn await_approval(
+    client: &Client,
+    mut operation: Operation,
+    cancel: &CancellationToken,
+) -> Result<Operation, Failure> {
+    let name = operation.metadata.name.clone();
+    let Some(expires_at) = operation.status.approval.as_ref().map(|approval| approval.expires_at) else {
+        return Ok(operation);
+    };
+    eprintln!(
+        "The drill starts when another operator approves it, before {expires_at:.0}:\n  dujiang approve {name}"
+    );
+    while operation.status.state == OperationState::Awaiting {
+        if Timestamp::now() >= expires_at {
+            return Err(Failure::rejected(format!("{name} was not approved in time; no fault was injected")));
+        }
+        if cancel.run_until_cancelled(sleep(POLL_INTERVAL)).await.is_none() {
+            client.request(Method::POST, &format!("/v1/operations/{name}/cancel")).send().await?;
+            return Err(Failure::rejected(cancelled_early().message()));
+        }
+        operation = client.operation(&name).await?;
+    }
+    if operation.status.state == OperationState::Pending {
+        return Ok(operation);
+    }
+    let reason = operation.status.events.last().map_or("it has finished", |event| &event.reason);
+    Err(Failure::rejected(format!("{name} cannot start: {reason}")))
+}

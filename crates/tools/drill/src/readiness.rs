@@ -1,0 +1,259 @@
+//! The readiness drill: runs preflight checks and test promotions on every failover candidate without injecting a fault.
+
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use dujiang_api::readiness::{
+    Aspect, Check, FailoverReadiness, Findings, PreflightRequest, PreflightStatus, PromotionStats, Readiness,
+    TestPromotion,
+};
+use dujiang_api::{DcId, UnitId};
+use dujiang_client::Client;
+use dujiang_devcluster::Failure;
+use dujiang_evidence::{Report, Verdict};
+use dujiang_unit::readiness::{check_certificates, check_test_promotion};
+use jiff::Timestamp;
+use serde::Serialize;
+use tokio::time::{Instant, sleep};
+
+use crate::environment::not_found;
+use crate::evidence;
+use crate::protocol::count;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Longer than the five minutes after which an agent abandons a test promotion.
+const PREFLIGHT_TIMEOUT: Duration = Duration::from_secs(360);
+
+/// Which replicas to check.
+#[derive(Debug, Default)]
+pub struct Scope {
+    /// Only these units; all if empty.
+    pub units: Vec<UnitId>,
+    /// Only these data centers; all if empty.
+    pub data_centers: Vec<DcId>,
+    /// Do not copy and promote the replicas.
+    pub skip_test_promotion: bool,
+}
+
+/// The checks of one replica.
+#[derive(Debug, Serialize)]
+pub struct Candidate {
+    /// The replica and its checks.
+    #[serde(flatten)]
+    pub readiness: FailoverReadiness,
+    /// Whether a failover to it would succeed. False for the primary.
+    pub ready: bool,
+    /// The agent's preflight result.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub findings: Option<Findings>,
+}
+
+impl Candidate {
+    /// Unit, data center, state, copy size and time, promotion time and failed checks, for display.
+    pub fn row(&self) -> [String; 6] {
+        let FailoverReadiness { unit, dc, home, .. } = &self.readiness;
+        let state = match (home, self.ready) {
+            (true, _) => "primary",
+            (false, true) => "ready",
+            (false, false) => "not ready",
+        };
+        let seconds = |ms: u64| format!("{}.{} s", ms / 1000, ms % 1000 / 100);
+        let times = |stats: &PromotionStats| {
+            (format!("{} MiB in {}", stats.bytes >> 20, seconds(stats.copied_ms)), seconds(stats.promoted_ms))
+        };
+        let (copy, promotion) = self.promotion().map(times).unwrap_or_default();
+        [unit.to_string(), dc.to_string(), state.to_owned(), copy, promotion, self.failed_checks()]
+            .map(|cell| if cell.is_empty() { "-".to_owned() } else { cell })
+    }
+
+    fn promotion(&self) -> Option<&PromotionStats> {
+        match self.findings.as_ref()?.test_promotion.as_ref()? {
+            TestPromotion::Promoted(stats) => Some(stats),
+            _ => None,
+        }
+    }
+
+    fn failed_checks(&self) -> String {
+        let failed = self.readiness.checks.iter().filter(|check| !check.passed);
+        failed.map(|check| format!("{}: {}", check.aspect, check.detail)).collect::<Vec<_>>().join("; ")
+    }
+}
+
+/// The result of a readiness drill.
+#[derive(Debug, Serialize)]
+pub struct ReadinessReport {
+    /// Whether every standby in scope is ready.
+    pub ready: bool,
+    /// The result in one sentence.
+    pub conclusion: String,
+    /// All replicas in scope, including primaries.
+    pub candidates: Vec<Candidate>,
+    /// The signed HTML report.
+    pub evidence: Option<PathBuf>,
+    /// Why the evidence could not be submitted.
+    #[serde(skip)]
+    pub evidence_error: Option<Failure>,
+}
+
+/// Checks the replicas one at a time, because a test promotion needs disk space, and submits the evidence.
+pub async fn run(
+    client: &Client,
+    data: &Path,
+    scope: &Scope,
+    progress: &dyn Fn(&str),
+) -> Result<ReadinessReport, Failure> {
+    let started_at = Timestamp::now();
+    let list = async || {
+        client.get::<Readiness>("/v1/readiness").await.map(|readiness| readiness.candidates.into_iter())
+    };
+    let in_scope = |replica: &FailoverReadiness| {
+        (scope.units.is_empty() || scope.units.contains(&replica.unit))
+            && (scope.data_centers.is_empty() || scope.data_centers.contains(&replica.dc))
+    };
+    let mut candidates = Vec::new();
+    for FailoverReadiness { unit, dc, .. } in list().await?.filter(in_scope) {
+        // Refresh, because the previous checks may have taken minutes.
+        let Some(mut readiness) = list().await?.find(|replica| replica.unit == unit && replica.dc == dc)
+        else {
+            continue;
+        };
+        let mut findings = None;
+        if !readiness.home {
+            match preflight(client, &readiness, !scope.skip_test_promotion, progress).await {
+                Ok(result) => {
+                    readiness.checks.push(check_certificates(&result.certificates, Timestamp::now()));
+                    readiness.checks.extend(result.test_promotion.as_ref().map(check_test_promotion));
+                    findings = Some(result);
+                }
+                Err(failure) => {
+                    let detail = format!("not checked: {}", failure.message());
+                    readiness.checks.push(Check { aspect: Aspect::Certificates, passed: false, detail });
+                }
+            }
+        }
+        candidates.push(Candidate { ready: !readiness.home && readiness.is_ready(), readiness, findings });
+    }
+    if candidates.is_empty() {
+        return Err(not_found("a replica of the selected units in the selected data centers"));
+    }
+    progress("submitting the evidence");
+    let report = evidence_report(started_at, scope, &candidates);
+    let page = evidence::submit(client, data, &report).await;
+    let ready = report.outcome == dujiang_evidence::Outcome::Succeeded;
+    Ok(ReadinessReport {
+        ready,
+        conclusion: report.conclusion,
+        candidates,
+        evidence: page.clone().ok(),
+        evidence_error: page.err(),
+    })
+}
+
+async fn preflight(
+    client: &Client,
+    replica: &FailoverReadiness,
+    test_promotion: bool,
+    progress: &dyn Fn(&str),
+) -> Result<Findings, Failure> {
+    // An unreachable agent would never receive the request.
+    if let Some(check) =
+        replica.checks.iter().find(|check| check.aspect == Aspect::DataCenter && !check.passed)
+    {
+        return Err(Failure::failed(&check.detail));
+    }
+    let request = PreflightRequest { unit: replica.unit.clone(), dc: replica.dc.clone(), test_promotion };
+    let PreflightStatus { id, .. } = client.post("/v1/preflight-checks", &request).await?;
+    let deadline = Instant::now() + PREFLIGHT_TIMEOUT;
+    while Instant::now() < deadline {
+        match client.get_opt(&format!("/v1/preflight-checks/{id}")).await? {
+            None => return Err(Failure::failed("the agent did not start the check, or was restarted")),
+            Some(PreflightStatus { findings: Some(findings), .. }) => return Ok(findings),
+            Some(status) => progress(&format!("{} in {}: {}", replica.unit, replica.dc, status.progress)),
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+    Err(Failure::failed(format!("timed out after {} s", PREFLIGHT_TIMEOUT.as_secs())))
+}
+
+fn evidence_report(started_at: Timestamp, scope: &Scope, candidates: &[Candidate]) -> Report {
+    let standbys: Vec<_> = candidates.iter().filter(|candidate| !candidate.readiness.home).collect();
+    let (ready, total) = (standbys.iter().filter(|candidate| candidate.ready).count(), standbys.len());
+    let subject = format!("readiness of {total} failover candidates");
+    let conclusion = format!("{ready} of {total} failover candidates are ready");
+    let mut report =
+        evidence::new_report(evidence::new_id(started_at), subject, ready == total, conclusion, started_at);
+    for candidate in standbys {
+        let FailoverReadiness { unit, dc, checks, .. } = &candidate.readiness;
+        report.rules.extend(checks.iter().map(|check| Verdict {
+            name: format!("{unit} in {dc}: {}", check.aspect),
+            holds: Some(check.passed),
+            unknown: false,
+            detail: check.detail.clone(),
+        }));
+        if let Some(stats) = candidate.promotion() {
+            let times =
+                [("copy", stats.copied_ms), ("startup", stats.started_ms), ("promotion", stats.promoted_ms)];
+            report
+                .measurements
+                .extend(times.map(|(phase, ms)| count(format!("{unit} in {dc}: {phase} time"), ms, "ms")));
+        }
+        if !candidate.ready {
+            report.remarks.push(format!("{unit} in {dc}: {}", candidate.failed_checks()));
+        }
+    }
+    if scope.skip_test_promotion {
+        report.remarks.push("test promotions were skipped on request".to_owned());
+    }
+    report
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_evidence::Outcome;
+
+    use super::*;
+
+    fn candidate(dc: &str, passed: Option<bool>) -> Candidate {
+        let checks = Vec::from_iter(passed.map(|passed| Check {
+            aspect: Aspect::Replica,
+            passed,
+            detail: "detail".to_owned(),
+        }));
+        let readiness = FailoverReadiness {
+            unit: UnitId::new("unit-1").unwrap(),
+            dc: DcId::new(dc).unwrap(),
+            home: passed.is_none(),
+            checks,
+        };
+        let stats = PromotionStats {
+            timeline: 3,
+            bytes: 50 << 20,
+            copied_ms: 2_150,
+            started_ms: 300,
+            promoted_ms: 480,
+        };
+        let ready = passed == Some(true);
+        let findings = ready.then(|| Findings {
+            certificates: Vec::new(),
+            test_promotion: Some(TestPromotion::Promoted(stats)),
+        });
+        Candidate { readiness, ready, findings }
+    }
+
+    #[test]
+    fn reports_unready_candidate_with_reason() {
+        let all = [candidate("a", None), candidate("b", Some(true)), candidate("c", Some(false))];
+        let rows = all.each_ref().map(Candidate::row);
+        assert_eq!(rows[0], ["unit-1", "a", "primary", "-", "-", "-"]);
+        assert_eq!(rows[1], ["unit-1", "b", "ready", "50 MiB in 2.1 s", "0.4 s", "-"]);
+        assert_eq!(rows[2], ["unit-1", "c", "not ready", "-", "-", "replica: detail"]);
+        let report = evidence_report(Timestamp::UNIX_EPOCH, &Scope::default(), &all);
+        assert_eq!(
+            (report.outcome, report.conclusion.as_str()),
+            (Outcome::Failed, "1 of 2 failover candidates are ready")
+        );
+        assert_eq!((report.rules.len(), report.measurements.len(), report.remarks.len()), (2, 3, 1));
+        let report = evidence_report(Timestamp::UNIX_EPOCH, &Scope::default(), &all[..2]);
+        assert_eq!((report.outcome, report.remarks.len()), (Outcome::Succeeded, 0));
+    }
+}

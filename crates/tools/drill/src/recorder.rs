@@ -1,0 +1,108 @@
+//! Mirrors a drill's status to its operation in the background, because the drill may have taken the control plane down.
+
+use std::time::Duration;
+
+use dujiang_api::operation::{Operation, OperationStatus};
+use dujiang_client::{Client, Method};
+use dujiang_devcluster::Failure;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep};
+use tokio_util::sync::CancellationToken;
+
+use crate::health::ClientExt as _;
+
+const SYNC_INTERVAL: Duration = Duration::from_millis(250);
+/// Keeps a hook's error message within the server's limit for an event.
+const REASON_BYTES_MAX: usize = 950;
+/// How long the final status is retried.
+const FLUSH_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// Connects a running drill with its operation resource.
+pub(crate) struct Recorder {
+    client: Client,
+    name: String,
+    /// The latest status; `None` until the server has accepted the first.
+    status: watch::Sender<Option<OperationStatus>>,
+    paused: watch::Sender<bool>,
+}
+
+impl Recorder {
+    pub(crate) fn new(client: &Client, name: &str) -> Self {
+        Self {
+            client: client.clone(),
+            name: name.to_owned(),
+            status: watch::Sender::new(None),
+            paused: watch::Sender::new(false),
+        }
+    }
+
+    /// Saves a status. The first save is synchronous, so that a drill that has expired or was cancelled never starts.
+    pub(crate) async fn save(&self, status: &OperationStatus) -> Result<(), Failure> {
+        if self.status.borrow().is_none() {
+            self.put(status).await?;
+        }
+        self.publish(status);
+        Ok(())
+    }
+
+    pub(crate) fn publish(&self, status: &OperationStatus) {
+        self.status.send_replace(Some(status.clone()));
+    }
+
+    pub(crate) async fn wait_while_paused(&self) {
+        // The sender is `self`, so the channel cannot close.
+        let _ = self.paused.subscribe().wait_for(|paused| !paused).await;
+    }
+
+    /// Uploads published statuses and applies cancellation and pause requests. Never returns.
+    pub(crate) async fn sync(&self, cancel: &CancellationToken) -> std::convert::Infallible {
+        let mut uploaded = None;
+        loop {
+            sleep(SYNC_INTERVAL).await;
+            let latest = self.status.borrow().clone();
+            let remote = match &latest {
+                Some(status) if latest != uploaded => self.put(status).await,
+                _ => self.client.operation(&self.name).await,
+            };
+            // A rejected upload must not hide a cancellation.
+            let remote = if remote.is_ok() {
+                uploaded = latest;
+                remote
+            } else {
+                self.client.operation(&self.name).await
+            };
+            if let Ok(Operation { status, .. }) = remote {
+                self.paused.send_replace(status.paused);
+                if status.abort.is_some() {
+                    cancel.cancel();
+                }
+            }
+        }
+    }
+
+    /// Uploads the final status.
+    pub(crate) async fn flush(&self) {
+        let Some(status) = self.status.borrow().clone() else { return };
+        let deadline = Instant::now() + FLUSH_TIMEOUT;
+        while let Err(failure) = self.put(&status).await {
+            if !failure.is_unreachable() || Instant::now() >= deadline {
+                return eprintln!("cannot record the result of {}: {}", self.name, failure.message());
+            }
+            sleep(SYNC_INTERVAL).await;
+        }
+    }
+
+    pub(crate) async fn put(&self, status: &OperationStatus) -> Result<Operation, Failure> {
+        let path = format!("/v1/operations/{}/status", self.name);
+        let mut status = status.clone();
+        for event in &mut status.events {
+            event.reason = event
+                .reason
+                .char_indices()
+                .take_while(|(offset, _)| *offset < REASON_BYTES_MAX)
+                .map(|(_, c)| c)
+                .collect();
+        }
+        Ok(self.client.request(Method::PUT, &path).body(&status).json().await?)
+    }
+}

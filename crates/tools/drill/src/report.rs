@@ -1,0 +1,173 @@
+//! The result of a drill, its pass criteria and its measurements.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use dujiang_api::rpo::ReplicationLag;
+use dujiang_api::{DcId, UnitId};
+use serde::Serialize;
+
+use crate::outage::UnitOutage;
+use crate::protocol::{Findings, Measurement, count};
+use crate::summary::Summary;
+
+/// The result of a drill. Fields that do not apply to its scenario are empty.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct Report {
+    /// The scenario, such as `loss of chengdu-1`.
+    pub subject: String,
+    /// Processes killed.
+    pub killed: usize,
+    /// Target for each unit's outage, or for the median hold of moves.
+    pub limit_ms: Option<f64>,
+    /// Client impact of a data center loss or a primary crash.
+    pub units: BTreeMap<UnitId, UnitOutage>,
+    /// Client impact of each planned move.
+    pub moves: Vec<MoveOutcome>,
+    /// Median of the moves' longest holds.
+    pub median_hold_ms: Option<f64>,
+    /// Data loss of each unit whose home was in the lost region.
+    pub losses: BTreeMap<UnitId, UnitLoss>,
+    /// Operations that needed four-eyes approval to recover from the region loss.
+    pub approved_operations: Vec<String>,
+    /// Writes acknowledged between those operations and the region's return.
+    pub writes_without_region: Option<u64>,
+    /// Seconds from the fault until every unit served.
+    pub serving_after_s: Option<f64>,
+    /// Seconds from healing the fault until every replica was in its sync set.
+    pub healthy_after_s: Option<f64>,
+    /// Timeouts and other failures that are not data violations.
+    pub failures: Vec<String>,
+    /// Client-side statistics.
+    pub load: Summary,
+    /// Findings of the checker and the workload.
+    pub verification: Findings,
+    /// The signed HTML report.
+    pub evidence: Option<PathBuf>,
+}
+
+/// Client impact of one planned move.
+#[derive(Debug, Clone, Serialize)]
+pub struct MoveOutcome {
+    /// Previous home.
+    pub from: DcId,
+    /// New home.
+    pub to: DcId,
+    /// Request and completion times on the journal's clock.
+    #[serde(skip)]
+    pub(crate) interval_us: (u64, u64),
+    /// Time from the request to completion.
+    pub duration_ms: f64,
+    /// Highest latency of a write that overlapped the move.
+    pub longest_hold_ms: f64,
+    /// Longest write gap that overlapped the move.
+    pub longest_gap_ms: f64,
+    /// Failed requests of any unit during the move.
+    pub failed_requests: u64,
+    /// Attempts that were aborted before one succeeded.
+    pub aborted: u32,
+}
+
+/// Estimated and actual data loss of one unit.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct UnitLoss {
+    /// Why automatic failover was blocked.
+    pub blocked_by: String,
+    /// The last known replication lag, as shown to the approver.
+    pub estimate: Option<ReplicationLag>,
+    /// How long the primary may have kept committing after its last report.
+    pub unreported_ms: u64,
+    /// Home at the end of the drill.
+    pub home_after: Option<DcId>,
+    /// Records in the loss manifests.
+    pub lost: u64,
+    /// Lost records that had been acknowledged.
+    pub acknowledged: u64,
+}
+
+impl Report {
+    /// Violations, then other failures.
+    pub fn problems(&self) -> impl Iterator<Item = &String> {
+        self.verification.violations.iter().chain(&self.failures)
+    }
+
+    /// Whether the data is intact and the platform recovered.
+    pub fn passed(&self) -> bool {
+        self.verification.violation_count == 0 && self.problems().next().is_none()
+    }
+
+    /// Whether the drill passed with every measurement within its limit.
+    pub fn is_within_limits(&self) -> bool {
+        self.passed() && self.measurements().iter().all(Measurement::is_within)
+    }
+
+    /// The result in one sentence.
+    pub fn conclusion(&self) -> String {
+        let data = match (self.verification.violation_count, self.verification.writes.lost) {
+            (0, 0) => "nothing lost or duplicated".to_owned(),
+            (0, lost) => {
+                format!("{lost} acknowledged writes lost, all listed in loss manifests; nothing duplicated")
+            }
+            (violations, _) => return format!("{violations} invariant violations"),
+        };
+        let exceeded = self.measurements().iter().filter(|measurement| !measurement.is_within()).count();
+        match (self.failures.first(), exceeded) {
+            (Some(failure), _) => format!("{data}; {failure}"),
+            (None, 0) => format!("{data}; fully recovered with all measurements within limits"),
+            (None, _) => format!("{data}; fully recovered with {exceeded} measurements over their limits"),
+        }
+    }
+
+    /// The worst client impact, followed by the conclusion.
+    pub(crate) fn summary(&self) -> String {
+        let worst = self.units.iter().max_by(|a, b| a.1.outage_ms.total_cmp(&b.1.outage_ms));
+        let outage = worst
+            .map(|(unit, outage)| format!("longest outage {:.1} s in {unit}; ", outage.outage_ms / 1000.0));
+        let hold = self.median_hold_ms.map(|ms| format!("median hold {ms:.1} ms; "));
+        outage.or(hold).unwrap_or_default() + &self.conclusion()
+    }
+
+    /// All measurements with their limits, as recorded in the evidence.
+    pub fn measurements(&self) -> Vec<Measurement> {
+        let ms = |name, value, limit| Measurement { name, value, unit: "ms".to_owned(), limit };
+        let failed = |name: String, value| Measurement { limit: Some(0.0), ..count(name, value, "requests") };
+        let mut all = Vec::new();
+        for (unit, outage) in &self.units {
+            all.push(ms(format!("{unit}: longest write gap"), outage.outage_ms, self.limit_ms));
+            if !outage.affected {
+                all.push(failed(
+                    format!("{unit}: failed requests of an unaffected unit"),
+                    outage.failed_otherwise,
+                ));
+            }
+        }
+        if let Some(median) = self.median_hold_ms {
+            all.push(ms("median of the longest holds".to_owned(), median, self.limit_ms));
+            let requests = self.moves.iter().map(|outcome| outcome.failed_requests).sum();
+            all.push(failed("failed requests during moves".to_owned(), requests));
+        }
+        for (number, MoveOutcome { from, to, longest_hold_ms, .. }) in (1_u32..).zip(&self.moves) {
+            all.push(ms(format!("longest hold of move {number}, {from} to {to}"), *longest_hold_ms, None));
+        }
+        for (unit, loss) in &self.losses {
+            if let Some(lag) = loss.estimate {
+                let name = format!("{unit}: estimated data loss");
+                all.extend([count(&name, lag.bytes, "bytes"), count(&name, lag.lag_ms, "ms")]);
+                all.extend(lag.transactions.map(|value| count(name, value, "transactions")));
+            }
+            all.push(count(format!("{unit}: actual data loss"), loss.lost, "records"));
+            all.push(count(format!("{unit}: lost after acknowledgment"), loss.acknowledged, "records"));
+        }
+        all.extend(
+            self.writes_without_region.map(|value| count("acknowledged without the region", value, "writes")),
+        );
+        for (name, seconds) in [
+            ("time until all units served", self.serving_after_s),
+            ("time until all replicas rejoined", self.healthy_after_s),
+        ] {
+            all.extend(seconds.map(|seconds| ms(name.to_owned(), seconds * 1000.0, None)));
+        }
+        all.extend(self.verification.measurements.iter().cloned());
+        all
+    }
+}

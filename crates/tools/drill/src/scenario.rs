@@ -1,0 +1,175 @@
+//! The drill scenarios, their options, and their representation as operation parameters.
+
+use std::fmt;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use dujiang_api::drill::{Drill, DrillTarget};
+use dujiang_api::{DcId, RegionId, UnitId};
+use dujiang_devcluster::Failure;
+use serde::Deserialize;
+use tokio_util::sync::CancellationToken;
+
+use crate::environment::Environment;
+use crate::journal;
+
+/// Fewer routing keys would cause lock contention, and more a slow setup.
+const KEYS_MIN: u32 = 30;
+const KEYS_MAX: u32 = 300;
+
+/// What a drill does.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Scenario {
+    /// Powers a data center off.
+    DcLoss(DcId),
+    /// Kills a unit's postmaster.
+    PrimaryCrash(UnitId),
+    /// Moves a unit through its data centers this many times.
+    Moves(UnitId, u32),
+    /// Stalls replication out of a region, then powers the region off. Acknowledged writes are lost.
+    RegionLoss {
+        /// The region.
+        region: RegionId,
+        /// How long replication is stalled first.
+        lag: Duration,
+        /// Certificate of the operator who approves forced promotions. Without it the drill waits for approvals.
+        approver: Option<PathBuf>,
+    },
+}
+
+/// The size of a drill's workload.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct LoadSpec {
+    /// Operations started per second.
+    pub rate: u32,
+    /// Routing keys to spread over the units.
+    pub keys: u32,
+    /// Seed of the workload.
+    pub seed: u64,
+}
+
+impl Default for LoadSpec {
+    /// A load that leaves spare capacity on two CPUs, even in a debug build.
+    fn default() -> Self {
+        Self { rate: 60, keys: 60, seed: 1 }
+    }
+}
+
+/// How to run a drill.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// The workload's size.
+    pub load: LoadSpec,
+    /// Minimum duration of the fault, or the pause between moves. `None` selects the scenario's default.
+    pub duration: Option<Duration>,
+    /// The journal to append to.
+    pub journal: PathBuf,
+    /// Ends the drill early: the fault is healed, and the measurements so far are reported.
+    pub cancel: CancellationToken,
+}
+
+impl Options {
+    /// The default options for `application` on the platform in `data`.
+    pub fn new(data: &Path, application: &str, cancel: &CancellationToken) -> Self {
+        Self {
+            load: LoadSpec::default(),
+            duration: None,
+            journal: journal::default_path(data, application),
+            cancel: cancel.clone(),
+        }
+    }
+}
+
+impl Scenario {
+    /// Default number of moves: enough for a median.
+    pub const MOVES: u32 = 10;
+    /// Default replication stall: a few hundred writes exist in only one region.
+    pub const LAG: Duration = Duration::from_secs(5);
+
+    pub(crate) fn duration(&self, requested: Option<Duration>) -> Duration {
+        requested.unwrap_or(Duration::from_secs(match self {
+            Self::DcLoss(_) | Self::RegionLoss { .. } => 15,
+            Self::PrimaryCrash(_) => 5,
+            Self::Moves(..) => 2,
+        }))
+    }
+
+    /// The application to load: the one named, else the unit's, else the first that declares a workload.
+    pub fn environment(&self, data: &Path, application: Option<&str>) -> Result<Environment, Failure> {
+        match (application, self) {
+            (Some(name), _) => Environment::open(data, name),
+            (None, Self::PrimaryCrash(unit) | Self::Moves(unit, _)) => Environment::of_unit(data, unit),
+            (None, _) => Environment::with_workload(data),
+        }
+    }
+
+    /// The operation's parameters. A region loss has none, because it must not be requestable through the API.
+    pub(crate) fn to_params(&self, options: &Options) -> Option<Drill> {
+        let (kind, object, moves) = match self {
+            Self::DcLoss(dc) => (DrillTarget::DataCenter, dc.to_string(), None),
+            Self::PrimaryCrash(unit) => (DrillTarget::Unit, unit.to_string(), None),
+            Self::Moves(unit, count) => (DrillTarget::Unit, unit.to_string(), Some(*count)),
+            Self::RegionLoss { .. } => return None,
+        };
+        let seconds = u32::try_from(self.duration(options.duration).as_secs()).unwrap_or(u32::MAX);
+        Some(Drill { kind, object, moves, seconds, rate: options.load.rate })
+    }
+
+    pub(crate) fn from_params(params: &Drill) -> Result<(Self, LoadSpec, Option<Duration>), Failure> {
+        let scenario = match (&params.kind, params.moves) {
+            (DrillTarget::DataCenter, _) => DcId::new(&params.object).map(Self::DcLoss),
+            (DrillTarget::Unit, None) => UnitId::new(&params.object).map(Self::PrimaryCrash),
+            (DrillTarget::Unit, Some(count)) => {
+                UnitId::new(&params.object).map(|unit| Self::Moves(unit, count))
+            }
+        };
+        let scenario = scenario.map_err(|error| Failure::usage(format!("{}: {error}", params.object)))?;
+        let load = LoadSpec {
+            rate: params.rate,
+            keys: params.rate.clamp(KEYS_MIN, KEYS_MAX),
+            ..LoadSpec::default()
+        };
+        Ok((scenario, load, Some(Duration::from_secs(params.seconds.into()))))
+    }
+}
+
+impl fmt::Display for Scenario {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::DcLoss(dc) => write!(f, "loss of {dc}"),
+            Self::PrimaryCrash(unit) => write!(f, "crash of the primary of {unit}"),
+            Self::Moves(unit, 1) => write!(f, "planned move of {unit}"),
+            Self::Moves(unit, count) => write!(f, "{count} planned moves of {unit}"),
+            Self::RegionLoss { region, .. } => write!(f, "loss of region {region}"),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn params_round_trip() {
+        let drill = |kind, object: &str, moves| Drill {
+            kind,
+            object: object.to_owned(),
+            moves,
+            seconds: 7,
+            rate: 40,
+        };
+        for params in [
+            drill(DrillTarget::DataCenter, "chengdu-1", None),
+            drill(DrillTarget::Unit, "unit-1", None),
+            drill(DrillTarget::Unit, "unit-1", Some(3)),
+        ] {
+            let (scenario, load, duration) = Scenario::from_params(&params).unwrap();
+            assert_eq!(load.keys, 40);
+            let options =
+                Options { load, duration, journal: PathBuf::new(), cancel: CancellationToken::new() };
+            assert_eq!(scenario.to_params(&options), Some(params));
+        }
+        assert!(Scenario::from_params(&drill(DrillTarget::Unit, "NO NAME", None)).is_err());
+    }
+}

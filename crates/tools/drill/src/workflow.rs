@@ -1,0 +1,343 @@
+//! The drill workflow: prepare, inject, recover, verify and report.
+//!
+//! An interrupted drill is rolled back instead of resumed, because its workload and measurements end with its process.
+
+use std::collections::BTreeSet;
+use std::path::Path;
+use std::time::Duration;
+
+use dujiang_api::drill::Drill;
+use dujiang_api::operation::{Operation, OperationSpec, Params as _, Target};
+use dujiang_client::Client;
+use dujiang_devcluster::Failure;
+use dujiang_workflow::{Driver, Progress, Step, drive};
+use jiff::Timestamp;
+use tokio::time::{Instant, sleep};
+
+use crate::context::{CANCELLED, DrillContext, RECOVERY_TIMEOUT, WAIT_TIMEOUT, cancelled_early};
+use crate::environment::{Environment, not_found};
+use crate::health::{ClientExt as _, Goal, connect};
+use crate::hook::Hook;
+use crate::outage::Fault;
+use crate::protocol::{CheckRequest, Findings, WorkloadRequest, WorkloadSpec};
+use crate::recorder::Recorder;
+use crate::report::Report;
+use crate::scenario::{Options, Scenario};
+use crate::{crash, evidence, faults, journal, moves, region, summary, violations};
+
+/// Load before the fault and after the recovery, as a baseline.
+const WARM_UP: Duration = Duration::from_secs(5);
+const COOL_DOWN: Duration = Duration::from_secs(3);
+
+#[derive(Debug, Clone, Copy)]
+enum DrillStep {
+    Prepare,
+    Inject,
+    Recover,
+    Verify,
+    Report,
+}
+
+const STEPS: &[Step<DrillStep>] = &[
+    Step::new(DrillStep::Prepare, "prepare"),
+    Step::new(DrillStep::Inject, "inject"),
+    Step::new(DrillStep::Recover, "recover"),
+    Step::new(DrillStep::Verify, "verify"),
+    Step::new(DrillStep::Report, "report"),
+];
+
+/// Runs a drill without an operation resource or evidence. A drill that was verified returns `Ok` even if it did not pass.
+pub async fn run(
+    environment: &Environment,
+    scenario: &Scenario,
+    options: &Options,
+    progress: &dyn Fn(&str),
+) -> Result<Report, Failure> {
+    execute(environment, scenario, options, progress, None, None).await
+}
+
+/// Runs a drill. With a `client` it submits evidence, and records its steps in `operation` if there is one.
+pub(crate) async fn execute(
+    environment: &Environment,
+    scenario: &Scenario,
+    options: &Options,
+    progress: &dyn Fn(&str),
+    client: Option<&Client>,
+    operation: Option<Operation>,
+) -> Result<Report, Failure> {
+    let started_at = Timestamp::now();
+    let recorder =
+        client.zip(operation.as_ref()).map(|(client, operation)| Recorder::new(client, operation.name()));
+    let mut operation = operation.unwrap_or_else(|| {
+        let spec = OperationSpec {
+            kind: Drill::TYPE.to_owned(),
+            params: serde_json::Value::Null,
+            requested_by: String::new(),
+            target: Target::default(),
+        };
+        dujiang_workflow::request(
+            &evidence::new_id(started_at),
+            spec,
+            &scenario.to_string(),
+            None,
+            started_at,
+        )
+    });
+    // The recorder applies pauses between steps, so the engine never has to return early.
+    operation.status.paused = false;
+    let context = DrillContext {
+        environment,
+        options,
+        duration: scenario.duration(options.duration),
+        client: connect(&environment.data, None)?,
+        progress,
+        recorder: recorder.as_ref(),
+        run: journal::new_run(),
+        workload: None,
+        power_failure: None,
+        fault: Fault::default(),
+        report: Report { subject: scenario.to_string(), ..Report::default() },
+    };
+    let mut driver = DrillDriver { context, scenario, evidence_client: client, started_at, verified: false };
+    let steps = Box::pin(drive(STEPS, &mut driver, &mut operation));
+    let result = if let Some(recorder) = &recorder {
+        let result = tokio::select! {
+            result = steps => result,
+            never = recorder.sync(&options.cancel) => match never {},
+        };
+        recorder.flush().await;
+        result
+    } else {
+        steps.await
+    };
+    if driver.verified {
+        Ok(driver.context.report)
+    } else {
+        Err(result.err().unwrap_or_else(cancelled_early))
+    }
+}
+
+struct DrillDriver<'a> {
+    context: DrillContext<'a>,
+    scenario: &'a Scenario,
+    evidence_client: Option<&'a Client>,
+    started_at: Timestamp,
+    verified: bool,
+}
+
+impl Driver for DrillDriver<'_> {
+    type Step = DrillStep;
+    type Error = Failure;
+
+    fn now(&self) -> Timestamp {
+        Timestamp::now()
+    }
+
+    async fn run(&mut self, step: &Step<DrillStep>, operation: &mut Operation) -> Result<Progress, Failure> {
+        let cancel = &self.context.options.cancel;
+        if let Some(recorder) = self.context.recorder {
+            cancel.run_until_cancelled(recorder.wait_while_paused()).await;
+        }
+        match step.id {
+            DrillStep::Prepare => {
+                cancel.run_until_cancelled(self.prepare(operation)).await.ok_or_else(cancelled_early)??;
+            }
+            DrillStep::Inject => self.inject(operation).await?,
+            DrillStep::Recover => self.recover(operation).await,
+            DrillStep::Verify => self.verify(operation).await?,
+            DrillStep::Report => self.report(operation).await?,
+        }
+        Ok(Progress::Done)
+    }
+
+    async fn undo(&mut self, step: &Step<DrillStep>, _: &mut Operation) -> Result<(), Failure> {
+        match step.id {
+            DrillStep::Prepare => self.context.workload = None,
+            DrillStep::Inject => self.context.power_failure = None,
+            _ => {}
+        }
+        Ok(())
+    }
+
+    async fn save(&mut self, operation: &mut Operation) -> Result<(), Failure> {
+        match self.context.recorder {
+            Some(recorder) => recorder.save(&operation.status).await,
+            None => Ok(()),
+        }
+    }
+}
+
+impl DrillDriver<'_> {
+    async fn prepare(&mut self, operation: &mut Operation) -> Result<(), Failure> {
+        let context = &mut self.context;
+        let (environment, load) = (context.environment, context.options.load);
+        match self.scenario {
+            Scenario::DcLoss(dc) if !environment.gateways.iter().any(|gateway| gateway.dc == *dc) => {
+                return Err(not_found(format_args!("data center {dc}")));
+            }
+            Scenario::PrimaryCrash(unit) | Scenario::Moves(unit, _)
+                if !environment.units.contains_key(unit) =>
+            {
+                return Err(not_found(format_args!(
+                    "unit {unit} of application {}",
+                    environment.application
+                )));
+            }
+            Scenario::RegionLoss { region, .. } => drop(region::partition(context, region).await?),
+            _ => {}
+        }
+        context.event(operation, "preparing", "waiting until the platform is healthy");
+        let healthy = context.wait_for(WAIT_TIMEOUT, |status| Goal::Healthy.unmet(status)).await;
+        healthy.map_err(|e| {
+            Failure::because("the platform is not ready for a drill", &e).hint("see `dujiang status`")
+        })?;
+        (context.progress)("starting the workload");
+        context.workload = Some(Hook::start(environment, "workload", &environment.hooks.workload)?);
+        let spec = WorkloadSpec {
+            environment: environment.clone(),
+            journal: context.options.journal.clone(),
+            run: context.run.clone(),
+            rate: load.rate,
+            keys: load.keys,
+            seed: load.seed,
+            lossy: matches!(self.scenario, Scenario::RegionLoss { .. }),
+        };
+        context.notify_workload(WorkloadRequest::Start(Box::new(spec))).await?;
+        context.event(operation, "loading", &format!("{} operations per second", load.rate));
+        sleep(WARM_UP).await;
+        Ok(())
+    }
+
+    async fn inject(&mut self, operation: &mut Operation) -> Result<(), Failure> {
+        let context = &mut self.context;
+        let cancel = &context.options.cancel;
+        let before = context.client.status().await?;
+        cancel
+            .run_until_cancelled(context.notify_workload(WorkloadRequest::BeforeFault))
+            .await
+            .ok_or_else(cancelled_early)??;
+        match self.scenario {
+            Scenario::DcLoss(dc) => crash::dc_loss(context, operation, &before, dc).await,
+            Scenario::PrimaryCrash(unit) => crash::primary_crash(context, operation, &before, unit).await,
+            Scenario::Moves(unit, count) => moves::run(context, operation, &before, unit, *count).await,
+            Scenario::RegionLoss { region, lag, approver } => {
+                region::run(context, operation, &before, region, *lag, approver.as_deref()).await
+            }
+        }
+    }
+
+    async fn recover(&mut self, operation: &mut Operation) {
+        let context = &mut self.context;
+        if context.options.cancel.is_cancelled() {
+            context.report.failures.push(CANCELLED.to_owned());
+        }
+        if matches!(self.scenario, Scenario::Moves(..)) {
+            return;
+        }
+        let healed_at = Instant::now();
+        context.fault.healed_us = journal::now_us();
+        if context.power_failure.take().is_some() {
+            context.event(operation, "healing", "power is restored");
+        }
+        let healthy = context.wait_for(RECOVERY_TIMEOUT, |status| Goal::Healthy.unmet(status)).await;
+        if context.tolerate(healthy).is_some() {
+            let seconds = healed_at.elapsed().as_secs_f64();
+            context.report.healthy_after_s = Some(seconds);
+            context.event(operation, "healthy", &format!("all replicas rejoined after {seconds:.1} s"));
+        }
+    }
+
+    async fn verify(&mut self, operation: &mut Operation) -> Result<(), Failure> {
+        let context = &mut self.context;
+        let (environment, journal) = (context.environment, context.options.journal.clone());
+        sleep(COOL_DOWN).await;
+        context.event(
+            operation,
+            "verifying",
+            "stopping the workload and verifying the data against its journal",
+        );
+        let workload: Findings = context.call_workload(WorkloadRequest::Stop).await?;
+        context.workload = None;
+        context.report.load = summary::of_run(&journal, &context.run)?;
+        context.report.load.not_started = workload.not_started;
+        context.report.failures.extend(workload.violations);
+        if context.report.load.total.acknowledged == 0 {
+            context.report.failures.push("the workload journaled no acknowledged operation".to_owned());
+        }
+        let mut lost = BTreeSet::new();
+        match self.scenario {
+            Scenario::DcLoss(_) | Scenario::PrimaryCrash(_) => crash::measure(context).await?,
+            Scenario::Moves(unit, _) => moves::measure(context, unit)?,
+            Scenario::RegionLoss { .. } => lost = region::measure(context).await?,
+        }
+        let mut checker = Hook::start(environment, "checker", &environment.hooks.checker)?;
+        let mut findings: Findings =
+            checker.call(&CheckRequest { environment: environment.clone(), journal, lost }).await?;
+        violations::record(&findings.violations);
+        findings.violation_count = findings.violation_count.max(findings.violations.len() as u64);
+        findings.notes.extend(workload.notes);
+        findings.measurements.extend(workload.measurements);
+        context.report.verification = findings;
+        self.verified = true;
+        Ok(())
+    }
+
+    async fn report(&mut self, operation: &mut Operation) -> Result<(), Failure> {
+        let context = &mut self.context;
+        if let Some(client) = self.evidence_client {
+            (context.progress)("submitting the evidence");
+            let unit = if let Scenario::Moves(unit, _) = self.scenario { Some(unit) } else { None };
+            let page = evidence::submit_drill(client, context, operation.name(), self.started_at, unit).await;
+            context.report.evidence =
+                context.tolerate(page.map_err(|e| Failure::because("cannot submit the evidence", &e)));
+        }
+        let report = &context.report;
+        if !report.passed() {
+            return Err(Failure::failed(
+                report.problems().next().cloned().unwrap_or_else(|| report.conclusion()),
+            ));
+        }
+        context.event(operation, "done", &report.summary());
+        Ok(())
+    }
+}
+
+/// Heals the fault of a drill that no process is running, and fails its operation. The caller holds the drill lock.
+pub(crate) async fn roll_back(client: &Client, data: &Path, name: &str, reason: &str) -> Result<(), Failure> {
+    let mut operation = client.operation(name).await?;
+    operation.status.abort = Some(reason.to_owned());
+    drive(STEPS, &mut Rollback { recorder: Recorder::new(client, name), data }, &mut operation).await
+}
+
+struct Rollback<'a> {
+    recorder: Recorder,
+    data: &'a Path,
+}
+
+impl Driver for Rollback<'_> {
+    type Step = DrillStep;
+    type Error = Failure;
+
+    fn now(&self) -> Timestamp {
+        Timestamp::now()
+    }
+
+    async fn run(&mut self, _: &Step<DrillStep>, _: &mut Operation) -> Result<Progress, Failure> {
+        Err(Failure::failed("an interrupted drill cannot be resumed"))
+    }
+
+    /// Restores power for any step, because the recorded step can lag behind the actual one.
+    async fn undo(&mut self, _: &Step<DrillStep>, operation: &mut Operation) -> Result<(), Failure> {
+        if let Some(Ok((Scenario::DcLoss(dc), ..))) =
+            operation.spec.parse::<Drill>().as_ref().map(Scenario::from_params)
+        {
+            faults::set_power(self.data, &dc, true)
+                .map_err(|e| Failure::because(format!("cannot power {dc} on"), &e))?;
+        }
+        Ok(())
+    }
+
+    async fn save(&mut self, operation: &mut Operation) -> Result<(), Failure> {
+        self.recorder.put(&operation.status).await.map(drop)
+    }
+}

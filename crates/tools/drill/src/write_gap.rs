@@ -1,0 +1,81 @@
+//! Finds write gaps: intervals without an acknowledged write, the measure of an outage.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+/// An interval without an acknowledged write, in microseconds.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct WriteGap {
+    /// The previous acknowledgment, or the first request if there was none.
+    pub from_us: u64,
+    /// The next acknowledgment, or the end of the load.
+    pub until_us: u64,
+}
+
+impl WriteGap {
+    /// Duration of the gap.
+    pub fn length(&self) -> Duration {
+        Duration::from_micros(self.until_us.saturating_sub(self.from_us))
+    }
+}
+
+/// Tracks the write gaps of one run for each `K`, usually a unit. All times must come from one clock.
+#[derive(Debug)]
+pub struct WriteGaps<K> {
+    /// Start of the current gap.
+    since_us: BTreeMap<K, u64>,
+    load_ended_us: u64,
+}
+
+impl<K> Default for WriteGaps<K> {
+    fn default() -> Self {
+        Self { since_us: BTreeMap::new(), load_ended_us: 0 }
+    }
+}
+
+impl<K: Ord> WriteGaps<K> {
+    /// Records that an attempt, numbered from 1, was sent.
+    pub fn sent(&mut self, key: K, attempt: u32, at_us: u64) {
+        // Retries continue after the load has ended, so only first attempts extend it.
+        if attempt == 1 {
+            self.load_ended_us = self.load_ended_us.max(at_us);
+            self.since_us.entry(key).or_insert(at_us);
+        }
+    }
+
+    /// Records an acknowledged write and returns the gap that it ends.
+    pub fn acknowledged(&mut self, key: K, at_us: u64) -> WriteGap {
+        let since_us = self.since_us.entry(key).or_insert(at_us);
+        let from_us = *since_us;
+        // Concurrent tasks may journal responses slightly out of order.
+        *since_us = from_us.max(at_us);
+        WriteGap { from_us, until_us: *since_us }
+    }
+
+    /// The gaps that were still open when the load ended.
+    pub fn last(self) -> impl Iterator<Item = (K, WriteGap)> {
+        let ended_us = self.load_ended_us;
+        let gap = move |from_us: u64| WriteGap { from_us, until_us: ended_us.max(from_us) };
+        self.since_us.into_iter().map(move |(key, from_us)| (key, gap(from_us)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn gaps_end_at_acknowledgment_or_end_of_load() {
+        let mut gaps = WriteGaps::default();
+        gaps.sent("a", 1, 10);
+        gaps.sent("b", 1, 20);
+        assert_eq!(gaps.acknowledged("a", 15), WriteGap { from_us: 10, until_us: 15 });
+        assert_eq!(gaps.acknowledged("a", 40), WriteGap { from_us: 15, until_us: 40 });
+        assert_eq!(gaps.acknowledged("a", 39), WriteGap { from_us: 40, until_us: 40 }, "out of order");
+        gaps.sent("a", 1, 50);
+        gaps.sent("b", 2, 90);
+        let last: Vec<_> = gaps.last().collect();
+        let until_end = |from_us| WriteGap { from_us, until_us: 50 };
+        assert_eq!(last, [("a", until_end(40)), ("b", until_end(20))]);
+    }
+}

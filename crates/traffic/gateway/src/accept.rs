@@ -1,0 +1,112 @@
+//! A worker's event loop: accepts connections, performs TLS handshakes and adopts new routing tables.
+
+use std::rc::Rc;
+
+use dujiang_pki::Role;
+use hyper::server::conn::http1;
+use hyper::service::service_fn;
+use hyper_util::rt::TokioIo;
+use tokio::net::{TcpListener, TcpStream};
+use tokio_util::either::Either;
+
+use crate::downstream::{ClientIo, ClientState, accept_tls};
+use crate::limits::{HEAD_BYTES_MAX, TICK};
+use crate::proxy;
+use crate::worker::{ConnectionGuard, Worker, WorkerConfig};
+
+async fn serve(guard: ConnectionGuard, stream: TcpStream, client: Rc<ClientState>, is_mesh: bool) {
+    let worker = guard.worker.clone();
+    let stream = if is_mesh {
+        // The header timeout also covers the handshake.
+        match worker.tls.mesh.accept(stream).await {
+            Ok((stream, peer)) => {
+                // Applications are treated as ordinary clients.
+                if peer.name.role() == Role::Gateway {
+                    client.mark_gateway();
+                }
+                Either::Right(Box::new(stream))
+            }
+            Err(error) => {
+                tracing::debug!(peer = %client.peer, %error, "mesh handshake failed");
+                return;
+            }
+        }
+    } else if let Some(acceptor) = &worker.tls.clients {
+        match accept_tls(acceptor, stream, &client).await {
+            Ok(stream) => stream,
+            Err(error) => {
+                tracing::debug!(peer = %client.peer, %error, "TLS handshake failed");
+                worker.counts.handshakes_failed.add(1);
+                return;
+            }
+        }
+    } else {
+        Either::Left(stream)
+    };
+    let io = TokioIo::new(ClientIo::new(stream, client.clone()));
+    let service = service_fn(|request| proxy::serve(worker.clone(), client.clone(), request));
+    let result = http1::Builder::new()
+        .max_buf_size(HEAD_BYTES_MAX)
+        .header_read_timeout(None) // enforced by the sweep
+        .serve_connection(io, service)
+        .await;
+    if let Err(error) = result {
+        tracing::debug!(peer = %client.peer, %error, "client connection failed");
+    }
+    if client.was_malformed() {
+        worker.counts.malformed.add(1);
+    }
+    drop(guard);
+}
+
+async fn accept(worker: Rc<Worker>, listener: TcpListener, is_mesh: bool) {
+    loop {
+        worker.wait_for_capacity().await;
+        match listener.accept().await {
+            Ok((stream, peer)) => {
+                // Responses are written in one piece, so Nagle's algorithm would only add latency.
+                if stream.set_nodelay(true).is_ok() {
+                    let (client, guard) = worker.register(peer, is_mesh);
+                    let task = tokio::task::spawn_local(serve(guard, stream, client.clone(), is_mesh));
+                    client.set_task(task.abort_handle());
+                }
+            }
+            Err(error) => {
+                // Usually file descriptor exhaustion; back off instead of spinning.
+                tracing::warn!(%error, "cannot accept a connection");
+                tokio::time::sleep(TICK).await;
+            }
+        }
+    }
+}
+
+/// Runs a worker on the client and mesh listeners until shutdown.
+pub(crate) async fn run(config: WorkerConfig, listeners: [std::net::TcpListener; 2]) -> std::io::Result<()> {
+    let [clients, mesh] = listeners;
+    let (mut table, mut stop) = (config.table.clone(), config.stop.clone());
+    let worker = Worker::new(config);
+    let listeners = [(clients, false), (mesh, true)].map(|(listener, is_mesh)| {
+        let worker = worker.clone();
+        TcpListener::from_std(listener).map(|l| tokio::task::spawn_local(accept(worker, l, is_mesh)))
+    });
+    let [clients, mesh] = listeners;
+    let listeners = [clients?, mesh?];
+    let mut tick = tokio::time::interval(TICK);
+    tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    loop {
+        let newest = table.borrow_and_update().clone();
+        if let Some(newest) = newest.filter(|newest| newest.version != worker.counts.adopted()) {
+            worker.adopt(newest);
+        }
+        tokio::select! {
+            changed = table.changed() => if changed.is_err() { break },
+            _ = stop.changed() => break,
+            _ = tick.tick() => worker.sweep(),
+        }
+    }
+    for listener in &listeners {
+        listener.abort();
+    }
+    worker.drain().await;
+    Ok(())
+}

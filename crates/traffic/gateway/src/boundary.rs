@@ -1,0 +1,96 @@
+//! The trust boundary of the client port: paths that clients cannot reach and headers that they cannot set.
+
+/// First path segments of the metrics and health endpoints of an instance.
+const INTERNAL_ROOTS: [&str; 4] = ["metrics", "healthz", "readyz", "livez"];
+/// Prefixes of headers in which proxies describe the client or override the request line.
+const PROXY_HEADER_PREFIXES: [&str; 14] = [
+    "forwarded",
+    "x-forwarded",
+    "x-real-",
+    "x-original-",
+    "x-rewrite-",
+    "x-http-method",
+    "x-method-override",
+    "x-remote-",
+    "remote-",
+    "x-auth-request-",
+    "x-ssl-",
+    "ssl-client-",
+    "x-client-cert",
+    "client-cert",
+];
+/// Other headers with that purpose. CGI turns `Proxy` into the variable `HTTP_PROXY`.
+const PROXY_HEADERS: [&str; 5] = ["proxy", "x-host", "x-scheme", "x-url-scheme", "front-end-https"];
+
+/// True for a header (lower case) that applications assume a proxy has set. Names with characters other than letters, digits
+/// and hyphens are included, because CGI-style servers read `x_real_ip` as `x-real-ip`.
+pub(crate) fn is_proxy_header(name: &str) -> bool {
+    PROXY_HEADER_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+        || PROXY_HEADERS.contains(&name)
+        || name.ends_with("-ip")
+        || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+}
+
+/// True if a server could resolve the path (without query) to metrics, health checks or messages between units.
+///
+/// Servers normalize differently, so the most lenient reading counts: percent-decoded twice, case-insensitive, with
+/// backslashes as separators, and without empty segments, path parameters or file extensions. A disguised `..` could lead
+/// anywhere and counts as internal.
+pub(crate) fn is_internal_path(path: &str) -> bool {
+    if path.contains('%') {
+        resolves_to_internal(&percent_decode(&percent_decode(path.as_bytes())))
+    } else {
+        resolves_to_internal(path.as_bytes())
+    }
+}
+
+fn resolves_to_internal(path: &[u8]) -> bool {
+    let segments = path.split(|byte| matches!(byte, b'/' | b'\\'));
+    let segments = segments.map(|segment| before(segment, b";?#\0").trim_ascii());
+    if segments.clone().any(|segment| segment == b"..") {
+        return true;
+    }
+    let mut names = segments.filter(|segment| !matches!(segment, [] | [b'.']));
+    let (first, second) = (names.next().unwrap_or_default(), names.next().unwrap_or_default());
+    let is = |segment: &[u8], name: &str| before(segment, b".").eq_ignore_ascii_case(name.as_bytes());
+    INTERNAL_ROOTS.iter().any(|root| is(first, root)) || is(first, "v1") && is(second, "messages")
+}
+
+fn before<'a>(bytes: &'a [u8], delimiters: &[u8]) -> &'a [u8] {
+    bytes.split(|byte| delimiters.contains(byte)).next().unwrap_or_default()
+}
+
+/// Decodes valid escapes and keeps invalid ones.
+fn percent_decode(mut rest: &[u8]) -> Vec<u8> {
+    let mut decoded = Vec::with_capacity(rest.len());
+    while let Some((&byte, tail)) = rest.split_first() {
+        let digit = |at: usize| u8::try_from(char::from(*tail.get(at)?).to_digit(16)?).ok();
+        let (byte, tail) = match (byte, digit(0), digit(1)) {
+            (b'%', Some(high), Some(low)) => (high * 16 + low, &tail[2..]),
+            _ => (byte, tail),
+        };
+        decoded.push(byte);
+        rest = tail;
+    }
+    decoded
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recognizes_disguised_internal_paths() {
+        let internal = "/metrics /metrics/ //metrics /METRICS /%6detrics /%256detrics /%2fmetrics /\\metrics /metrics;a=b \
+            /;/metrics /.;/metrics /metrics.json /metrics%20 /metrics%00x /metrics%3fx /x/..;/metrics /x%2f..%2fmetrics \
+            /x/%252e%252e/metrics /healthz /readyz /v1/messages/1 /v1//Messages/1";
+        for path in internal.split(' ') {
+            assert!(is_internal_path(path), "{path}");
+        }
+        for path in "/ /openapi.json /v1/customers/metrics /metrics-report /v1/orders/1/page.001 /% /%f /a..b"
+            .split(' ')
+        {
+            assert!(!is_internal_path(path), "{path}");
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! The gateway's link to the control plane: watches the routing table and sends reports. Requests never wait for it.
+
+use std::path::PathBuf;
+use std::sync::Arc;
+
+use dujiang_api::DcId;
+use dujiang_api::dns::DnsTable;
+use dujiang_api::error::chain;
+use dujiang_api::protocol::GatewayReportRequest;
+use dujiang_api::report::GatewayReport;
+use dujiang_client::{Client, Event, Method};
+use dujiang_routing::{CompiledTable, Destination, RoutingTable};
+use tokio::sync::watch;
+
+use crate::health::{HealthRegistry, probe};
+use crate::limits::{REPORT_GAP, REPORT_INTERVAL, REPORT_TIMEOUT};
+use crate::stats::{Counts, UnitCounts};
+use crate::{cache, cutover};
+
+/// State of the watch and report tasks.
+pub(crate) struct ControlLink {
+    pub(crate) dc: DcId,
+    pub(crate) control: Client,
+    pub(crate) cache: PathBuf,
+    /// Client for readiness probes.
+    pub(crate) probe: reqwest::Client,
+    pub(crate) table: watch::Sender<Option<Arc<CompiledTable>>>,
+    /// `None` while DNS is not configured.
+    pub(crate) dns_table: watch::Sender<Option<Arc<DnsTable>>>,
+    pub(crate) counts: Arc<Counts>,
+    pub(crate) health: Arc<HealthRegistry>,
+}
+
+impl ControlLink {
+    /// Loads the cached routing table, if any.
+    pub(crate) fn start_from_cache(&self) {
+        if let Some(table) = cache::read(&self.cache) {
+            tracing::info!(version = %table.version, "using the cached routing table");
+            self.publish(&table);
+        }
+    }
+
+    /// Watches the routing table until cancelled.
+    pub(crate) async fn watch(self: Arc<Self>) {
+        self.control.watch_forever("/v1/routing/watch", |event| self.apply(event)).await;
+    }
+
+    async fn apply(&self, event: Event) -> Result<(), dujiang_client::Error> {
+        if event.name == "table" {
+            let table = event.json()?;
+            if self.publish(&table) {
+                self.write_cache(table).await;
+            }
+        }
+        Ok(())
+    }
+
+    /// Publishes the table to all workers if it is newer than theirs, and returns whether it was.
+    fn publish(&self, table: &RoutingTable) -> bool {
+        let current = self.table.borrow().as_ref().map(|current| current.version);
+        if current.is_some_and(|current| table.version <= current) {
+            if current.is_some_and(|current| table.version < current) {
+                tracing::warn!(version = %table.version, ?current, "ignoring an outdated routing table");
+            }
+            return false;
+        }
+        let compiled = CompiledTable::new(table, &self.dc);
+        let instances: Vec<_> =
+            compiled.applications.iter().flat_map(|application| application.instances.clone()).collect();
+        for address in self.health.set_instances(&instances) {
+            tokio::spawn(probe(self.health.clone(), self.probe.clone(), address));
+        }
+        tracing::info!(version = %table.version, "new routing table");
+        self.table.send_replace(Some(Arc::new(compiled)));
+        self.dns_table.send_if_modified(|dns_table| {
+            let changed = dns_table.as_deref() != table.dns.as_ref();
+            if changed {
+                *dns_table = table.dns.clone().map(Arc::new);
+            }
+            changed
+        });
+        true
+    }
+
+    async fn write_cache(&self, table: RoutingTable) {
+        let path = self.cache.clone();
+        let written = tokio::task::spawn_blocking(move || cache::write(&path, &table)).await;
+        if let Ok(Err(error)) = written {
+            // Only a restart during a control plane outage would miss this table.
+            tracing::error!(path = %self.cache.display(), %error, "cannot write the routing table to disk");
+        }
+    }
+
+    /// Reports to one server until cancelled. Every server gets reports, because any may become the leader.
+    pub(crate) async fn report(self: Arc<Self>, server: Client) {
+        let path = format!("/v1/gateways/{}/report", self.dc);
+        let mut failing = false;
+        let mut changes = self.counts.report_trigger.subscribe();
+        loop {
+            let body = GatewayReportRequest { report: self.build_report() };
+            let request = server.request(Method::POST, &path).timeout(REPORT_TIMEOUT).body(&body);
+            let error = request.send().await.err();
+            if let Some(error) = &error {
+                if !failing {
+                    tracing::warn!(url = server.endpoint(), error = chain(error), "cannot send the report");
+                }
+                // A server that responds with an error is still alive.
+                if error.status().is_none() {
+                    server.report_failure();
+                }
+            }
+            failing = error.is_some();
+            tokio::time::sleep(REPORT_GAP).await;
+            let _ = tokio::time::timeout(REPORT_INTERVAL, changes.changed()).await;
+        }
+    }
+
+    /// Builds a report. The table version is read before the counters, so requests forwarded under an older
+    /// table are always included.
+    fn build_report(&self) -> GatewayReport {
+        let table = self.counts.adopted_by_all();
+        let compiled = self.table.borrow().clone();
+        let counts = self.counts.all();
+        let held = counts.iter().map(|(unit, counts)| (unit.clone(), counts.waiting.get()));
+        let held = held.filter(|(_, waiting)| *waiting > 0).collect();
+        let units = compiled.iter().flat_map(|compiled| &compiled.units);
+        let holding =
+            units.filter(|unit| unit.destination == Destination::Hold).map(|unit| unit.unit.clone());
+        let in_flight = holding
+            .map(|unit| {
+                let count = counts.get(&unit).map_or(0, UnitCounts::in_flight);
+                (unit, count)
+            })
+            .collect();
+        let now_us = cutover::wall_us();
+        let stats =
+            |counts: &UnitCounts| cutover::report(counts.shards.iter().map(|shard| &shard.cutover), now_us);
+        let cutovers =
+            counts.iter().filter_map(|(unit, counts)| Some((unit.clone(), stats(counts)?))).collect();
+        let requests = counts.iter().map(|(unit, counts)| (unit.clone(), counts.totals())).collect();
+        GatewayReport { table, in_flight, held, cutovers, requests }
+    }
+}

@@ -1,0 +1,63 @@
+//! Health checks of other data centers' gateways, which decide whether DNS advertises them.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dujiang_api::DcId;
+use dujiang_api::dns::DnsTable;
+use futures_util::future::join_all;
+use tokio::sync::watch;
+use tokio::time::{MissedTickBehavior, interval};
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+/// Far above the round trip time between regions.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(800);
+/// Consecutive failures before a data center counts as unreachable.
+const FAILURE_THRESHOLD: u32 = 2;
+
+/// Probes the other data centers forever and publishes the unreachable ones.
+pub(super) async fn probe_data_centers(
+    local_dc: DcId,
+    client: reqwest::Client,
+    dns_table: watch::Receiver<Option<Arc<DnsTable>>>,
+    unreachable: watch::Sender<Arc<BTreeSet<DcId>>>,
+) {
+    let mut failures: BTreeMap<DcId, u32> = BTreeMap::new();
+    let mut tick = interval(PROBE_INTERVAL);
+    tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        tick.tick().await;
+        let Some(zone) = dns_table.borrow().clone() else { continue };
+        let others = zone.data_centers.iter().filter(|(dc, _)| **dc != local_dc);
+        let request = others.map(|(dc, data_center)| {
+            let client = &client;
+            async move { (dc.clone(), is_ready(client, data_center.health).await) }
+        });
+        let results: Vec<(DcId, bool)> = join_all(request).await;
+        failures.retain(|dc, _| zone.data_centers.contains_key(dc));
+        for (dc, ready) in results {
+            let count = failures.entry(dc).or_default();
+            *count = if ready { 0 } else { count.saturating_add(1) };
+        }
+        let current: BTreeSet<DcId> = failures
+            .iter()
+            .filter(|(_, count)| **count >= FAILURE_THRESHOLD)
+            .map(|(dc, _)| dc.clone())
+            .collect();
+        unreachable.send_if_modified(|before| {
+            if **before == current {
+                return false;
+            }
+            tracing::warn!(unreachable = ?current, "the set of data centers excluded from DNS changed");
+            *before = Arc::new(current);
+            true
+        });
+    }
+}
+
+async fn is_ready(client: &reqwest::Client, address: SocketAddr) -> bool {
+    let request = client.get(format!("https://{address}/readyz")).timeout(PROBE_TIMEOUT).send().await;
+    request.is_ok_and(|response| response.status().is_success())
+}

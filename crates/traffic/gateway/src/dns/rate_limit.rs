@@ -1,0 +1,119 @@
+//! DNS response rate limiting (RRL) against amplification attacks.
+//!
+//! UDP source addresses can be spoofed, so each network has a token bucket. Over the limit, every second
+//! response is truncated, which makes real clients retry over TCP, and the others are dropped.
+
+use std::collections::HashMap;
+use std::net::IpAddr;
+use std::time::{Duration, Instant};
+
+use dujiang_api::rate_limit::{Rate, RateLimiter};
+
+/// Responses per second and network. A resolver queries each name once per TTL.
+const PER_SECOND: u32 = 200;
+/// Bucket capacity.
+const BURST: u32 = 400;
+const RATE: Rate = Rate::new(BURST, Duration::from_millis(1_000 / PER_SECOND as u64));
+/// Tracked networks. Further networks share one bucket.
+const NETWORKS_MAX: usize = 10_000;
+
+/// What to do with a response.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Verdict {
+    Send,
+    /// Send an empty response with the TC bit.
+    Truncate,
+    Drop,
+}
+
+#[derive(Debug, Default)]
+struct Bucket {
+    limiter: RateLimiter,
+    dropped_last: bool,
+}
+
+impl Bucket {
+    fn take(&mut self, now: Duration) -> Verdict {
+        if self.limiter.try_acquire(RATE, now) {
+            return Verdict::Send;
+        }
+        self.dropped_last = !self.dropped_last;
+        if self.dropped_last { Verdict::Drop } else { Verdict::Truncate }
+    }
+}
+
+/// Token buckets by client network.
+#[derive(Debug)]
+pub(super) struct ResponseRateLimiter {
+    started: Instant,
+    networks: HashMap<IpAddr, Bucket>,
+    others: Bucket,
+}
+
+impl ResponseRateLimiter {
+    pub(super) fn new(started: Instant) -> Self {
+        Self { started, networks: HashMap::new(), others: Bucket::default() }
+    }
+
+    /// Takes one token from the client's bucket.
+    pub(super) fn take(&mut self, client_ip: IpAddr, now: Instant) -> Verdict {
+        let (network, now) = (network_of(client_ip), now - self.started);
+        if !self.networks.contains_key(&network) && self.networks.len() >= NETWORKS_MAX {
+            self.networks.retain(|_, bucket| !bucket.limiter.is_idle(now));
+            if self.networks.len() >= NETWORKS_MAX {
+                return self.others.take(now);
+            }
+        }
+        self.networks.entry(network).or_default().take(now)
+    }
+}
+
+/// The client's /24 (IPv4) or /56 (IPv6).
+fn network_of(client_ip: IpAddr) -> IpAddr {
+    match client_ip.to_canonical() {
+        IpAddr::V4(address) => IpAddr::V4((u32::from(address) & 0xffff_ff00).into()),
+        IpAddr::V6(address) => IpAddr::V6((u128::from(address) & (u128::MAX << 72)).into()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limits_each_network_separately() {
+        let start = Instant::now();
+        let mut limiter = ResponseRateLimiter::new(start);
+        let same_network = |n: u8| IpAddr::from([192, 0, 2, n]);
+        for n in 0..BURST {
+            assert_eq!(limiter.take(same_network((n % 250) as u8), start), Verdict::Send, "{n}");
+        }
+        assert_eq!(limiter.take(same_network(1), start), Verdict::Drop);
+        assert_eq!(
+            limiter.take(same_network(2), start),
+            Verdict::Truncate,
+            "every second response is truncated"
+        );
+        assert_eq!(limiter.take(same_network(3), start), Verdict::Drop);
+        assert_eq!(limiter.take(IpAddr::from([198, 51, 100, 1]), start), Verdict::Send);
+        let later = start + Duration::from_millis(100);
+        let sent = (0..100).filter(|_| limiter.take(same_network(4), later) == Verdict::Send).count();
+        assert_eq!(sent, PER_SECOND as usize / 10);
+    }
+
+    #[test]
+    fn bounds_tracked_networks() {
+        let start = Instant::now();
+        let mut limiter = ResponseRateLimiter::new(start);
+        let mut sent = 0_u32;
+        for n in 0..20_000_u32 {
+            let client_ip = IpAddr::V4((0x0100_0000 + n * 256).into());
+            sent += u32::from(limiter.take(client_ip, start) == Verdict::Send);
+        }
+        assert_eq!(limiter.networks.len(), NETWORKS_MAX);
+        assert_eq!(sent, u32::try_from(NETWORKS_MAX).unwrap() + BURST);
+        let later = start + Duration::from_secs(10);
+        assert_eq!(limiter.take(IpAddr::from([192, 0, 2, 1]), later), Verdict::Send);
+        assert!(limiter.networks.len() < NETWORKS_MAX, "idle networks are evicted");
+    }
+}

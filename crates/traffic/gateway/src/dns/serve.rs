@@ -1,0 +1,212 @@
+//! UDP and TCP listeners of the DNS server.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::net::{IpAddr, SocketAddr};
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use dujiang_api::DcId;
+use dujiang_api::dns::DnsTable;
+use hickory_proto::op::Message;
+use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::sync::{Semaphore, watch};
+use tokio::time::{sleep, timeout};
+
+use super::health;
+use super::rate_limit::{ResponseRateLimiter, Verdict};
+use super::zone::{QueryContext, respond};
+
+const QUERY_BYTES_MAX: usize = 4_096;
+/// Concurrent TCP connections. Resolvers use TCP only after a truncated response.
+const CONNECTIONS_MAX: usize = 64;
+const QUERIES_PER_CONNECTION_MAX: usize = 64;
+const IO_TIMEOUT: Duration = Duration::from_secs(5);
+/// Delay after a bind or socket error.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Configuration of the DNS server.
+pub(crate) struct Server {
+    pub(crate) local_dc: DcId,
+    /// Address to listen on.
+    pub(crate) host: IpAddr,
+    /// The zone; `None` while DNS is not configured.
+    pub(crate) dns_table: watch::Receiver<Option<Arc<DnsTable>>>,
+    /// Client for health checks of other data centers.
+    pub(crate) client: reqwest::Client,
+}
+
+/// State shared by the listeners.
+struct ZoneState {
+    local_dc: DcId,
+    dns_table: watch::Receiver<Option<Arc<DnsTable>>>,
+    unreachable: watch::Receiver<Arc<BTreeSet<DcId>>>,
+}
+
+impl ZoneState {
+    /// Returns the response and its UDP size limit.
+    fn respond(&self, bytes: &[u8], client_ip: IpAddr) -> Option<(Message, u16)> {
+        let dns_table = self.dns_table.borrow().clone()?;
+        let unreachable = self.unreachable.borrow().clone();
+        let random = uuid::Uuid::new_v4().as_u64_pair().0;
+        respond(
+            bytes,
+            &QueryContext {
+                dns_table: &dns_table,
+                unreachable: &unreachable,
+                local_dc: &self.local_dc,
+                client_ip,
+                random,
+            },
+        )
+    }
+}
+
+/// Serves until the gateway stops, rebinding when the DNS configuration changes.
+pub(crate) async fn run(server: Server) {
+    let (unreachable, unreachable_rx) = watch::channel(Arc::default());
+    let mut dns_tables = server.dns_table.clone();
+    let dns_table = server.dns_table.clone();
+    let prober = tokio::spawn(health::probe_data_centers(
+        server.local_dc.clone(),
+        server.client,
+        dns_table,
+        unreachable,
+    ));
+    let state = Arc::new(ZoneState {
+        local_dc: server.local_dc,
+        dns_table: server.dns_table,
+        unreachable: unreachable_rx,
+    });
+    loop {
+        let Some(port) = next_port(&mut dns_tables).await else { break };
+        let address = SocketAddr::new(server.host, port);
+        tokio::select! {
+            error = serve(address, state.clone()) => {
+                tracing::error!(%address, %error, "DNS listener failed; retrying");
+                sleep(RETRY_DELAY).await;
+            }
+            running = port_changed(&mut dns_tables, port) => {
+                if !running {
+                    break;
+                }
+            }
+        }
+    }
+    prober.abort();
+}
+
+type DnsTables = watch::Receiver<Option<Arc<DnsTable>>>;
+
+/// Waits until DNS is configured and returns its port, or `None` at shutdown.
+async fn next_port(dns_tables: &mut DnsTables) -> Option<u16> {
+    let dns_table = dns_tables.wait_for(Option::is_some).await.ok()?;
+    dns_table.as_ref().map(|dns_table| dns_table.spec.port)
+}
+
+/// Waits until the port changes or DNS is disabled. Returns false at shutdown.
+async fn port_changed(dns_tables: &mut DnsTables, port: u16) -> bool {
+    let other = |dns_table: &Option<Arc<DnsTable>>| dns_table.as_ref().is_none_or(|d| d.spec.port != port);
+    dns_tables.wait_for(other).await.is_ok()
+}
+
+async fn serve(address: SocketAddr, state: Arc<ZoneState>) -> io::Error {
+    let result =
+        async { Ok::<_, io::Error>((UdpSocket::bind(address).await?, TcpListener::bind(address).await?)) };
+    let (udp, tcp) = match result.await {
+        Ok(result) => result,
+        Err(error) => return error,
+    };
+    tracing::info!(%address, "DNS server listening");
+    tokio::select! {
+        error = serve_udp(udp, &state) => error,
+        error = serve_tcp(tcp, &state) => error,
+    }
+}
+
+async fn serve_udp(socket: UdpSocket, state: &ZoneState) -> io::Error {
+    let mut limit = ResponseRateLimiter::new(Instant::now());
+    let mut buffer = vec![0; QUERY_BYTES_MAX];
+    loop {
+        let (length, from) = match socket.recv_from(&mut buffer).await {
+            Ok(received) => received,
+            // An ICMP error for an earlier response; the socket is still usable.
+            Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => continue,
+            Err(error) => return error,
+        };
+        let Some((response, bytes_max)) = state.respond(&buffer[..length], from.ip()) else { continue };
+        let bytes = match limit.take(from.ip(), Instant::now()) {
+            Verdict::Drop => continue,
+            Verdict::Truncate => encode(&response.truncate()),
+            Verdict::Send => encode_within(&response, bytes_max),
+        };
+        if let Some(bytes) = bytes
+            && let Err(error) = socket.send_to(&bytes, from).await
+        {
+            tracing::debug!(%from, %error, "cannot send the DNS response");
+        }
+    }
+}
+
+/// Encodes the response, truncating it if it exceeds `bytes_max`.
+fn encode_within(response: &Message, bytes_max: u16) -> Option<Vec<u8>> {
+    let bytes = encode(response)?;
+    if bytes.len() <= usize::from(bytes_max) { Some(bytes) } else { encode(&response.truncate()) }
+}
+
+fn encode(message: &Message) -> Option<Vec<u8>> {
+    message.to_vec().inspect_err(|error| tracing::error!(%error, "cannot encode the DNS response")).ok()
+}
+
+async fn serve_tcp(listener: TcpListener, state: &Arc<ZoneState>) -> io::Error {
+    let permits = Arc::new(Semaphore::new(CONNECTIONS_MAX));
+    loop {
+        let Ok(permit) = permits.clone().acquire_owned().await else {
+            return io::Error::other("the connection semaphore is closed");
+        };
+        match listener.accept().await {
+            Ok((stream, from)) => {
+                let state = state.clone();
+                tokio::spawn(async move {
+                    if let Err(error) = serve_connection(stream, from.ip(), &state).await {
+                        tracing::debug!(%from, %error, "DNS connection failed");
+                    }
+                    drop(permit);
+                });
+            }
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a DNS connection");
+                sleep(RETRY_DELAY).await;
+            }
+        }
+    }
+}
+
+async fn serve_connection(mut stream: TcpStream, from: IpAddr, state: &ZoneState) -> io::Result<()> {
+    let mut buffer = vec![0; QUERY_BYTES_MAX];
+    for _ in 0..QUERIES_PER_CONNECTION_MAX {
+        let read = async {
+            let length = usize::from(stream.read_u16().await?);
+            if length > QUERY_BYTES_MAX {
+                return Err(io::Error::new(io::ErrorKind::InvalidData, "the DNS query is too large"));
+            }
+            stream.read_exact(&mut buffer[..length]).await?;
+            Ok(length)
+        };
+        let length = match timeout(IO_TIMEOUT, read).await {
+            Ok(Err(error)) if error.kind() == io::ErrorKind::UnexpectedEof => return Ok(()),
+            Ok(length) => length?,
+            Err(_) => return Ok(()),
+        };
+        let encoded = state.respond(&buffer[..length], from).and_then(|(response, _)| encode(&response));
+        let Some(bytes) = encoded else { return Ok(()) };
+        let Ok(size) = u16::try_from(bytes.len()) else { return Ok(()) };
+        let framed = [&size.to_be_bytes()[..], &bytes].concat();
+        timeout(IO_TIMEOUT, stream.write_all(&framed)).await??;
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

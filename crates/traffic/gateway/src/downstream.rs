@@ -1,0 +1,371 @@
+//! Downstream (client) connections: phase tracking, timeouts and the IO adapter for hyper.
+//!
+//! There is no timer per request. Each connection records its phase and start time, and a periodic sweep per
+//! thread enforces the timeouts.
+
+use std::cell::{Cell, RefCell};
+use std::io;
+use std::net::SocketAddr;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, Waker, ready};
+use std::time::{Duration, Instant};
+
+use dujiang_api::{Code, Problem};
+use dujiang_pki::PublicAcceptor;
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
+use tokio::net::TcpStream;
+use tokio::task::AbortHandle;
+use tokio_rustls::server::TlsStream;
+use tokio_util::either::Either;
+
+use crate::options::Limits;
+use crate::problem;
+
+/// Time limit of a lingering close.
+const LINGER_MAX: Duration = Duration::from_secs(1);
+/// Bytes discarded during a lingering close.
+const LINGER_BYTES_MAX: usize = 1 << 20;
+
+/// Coarse clock, updated every tick.
+pub(crate) struct Clock(pub(crate) Cell<Instant>);
+
+impl Clock {
+    pub(crate) fn now(&self) -> Instant {
+        self.0.get()
+    }
+}
+
+/// Connection phase, which selects the timeout.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Phase {
+    /// Between requests.
+    Idle,
+    /// Reading the request head.
+    Head,
+    /// Proxying the request; the request's own timeouts apply.
+    Serving,
+    /// Writing the response; `true` once hyper has all of it.
+    Responding(bool),
+}
+
+/// Connection state shared by the IO adapter, the request handler and the sweep.
+pub(crate) struct ClientState {
+    pub(crate) peer: SocketAddr,
+    /// True on the client port, where the peer has no platform identity.
+    pub(crate) is_external: bool,
+    gateway: Cell<bool>,
+    phase: Cell<Phase>,
+    since: Cell<Instant>,
+    clock: Rc<Clock>,
+    waker: RefCell<Option<Waker>>,
+    expired: Cell<bool>,
+    reset: Cell<bool>,
+    linger: Cell<bool>,
+    malformed: Cell<bool>,
+    task: RefCell<Option<AbortHandle>>,
+}
+
+impl ClientState {
+    pub(crate) fn new(peer: SocketAddr, is_external: bool, clock: &Rc<Clock>) -> Self {
+        Self {
+            peer,
+            is_external,
+            gateway: Cell::new(false),
+            // A new connection gets the header timeout, not the longer idle timeout.
+            phase: Cell::new(Phase::Head),
+            since: Cell::new(clock.now()),
+            clock: clock.clone(),
+            waker: RefCell::default(),
+            expired: Cell::default(),
+            reset: Cell::default(),
+            linger: Cell::default(),
+            malformed: Cell::default(),
+            task: RefCell::default(),
+        }
+    }
+
+    /// Marks the peer as an authenticated gateway, whose forwarding headers are trusted.
+    pub(crate) fn mark_gateway(&self) {
+        self.gateway.set(true);
+    }
+
+    pub(crate) fn is_gateway(&self) -> bool {
+        self.gateway.get()
+    }
+
+    fn enter(&self, phase: Phase) {
+        self.phase.set(phase);
+        self.since.set(self.clock.now());
+    }
+
+    /// Stores the connection's task so that it can be aborted.
+    pub(crate) fn set_task(&self, task: AbortHandle) {
+        self.task.replace(Some(task));
+    }
+
+    pub(crate) fn on_request(&self) {
+        self.enter(Phase::Serving);
+    }
+
+    /// Called when the response is passed to hyper.
+    pub(crate) fn on_response(&self) {
+        if self.phase.get() == Phase::Serving {
+            self.enter(Phase::Responding(true));
+        }
+    }
+
+    pub(crate) fn on_stream_start(&self) {
+        self.enter(Phase::Responding(false));
+    }
+
+    pub(crate) fn on_stream_end(&self) {
+        if matches!(self.phase.get(), Phase::Responding(_)) {
+            self.enter(Phase::Responding(true));
+        }
+    }
+
+    /// Closes with a TCP reset, so that a truncated response cannot look complete.
+    pub(crate) fn reset(&self) {
+        self.reset.set(true);
+    }
+
+    /// Requests a lingering close, because the request body was not fully read.
+    pub(crate) fn linger(&self) {
+        self.linger.set(true);
+    }
+
+    /// Whether the client sent invalid HTTP.
+    pub(crate) fn was_malformed(&self) -> bool {
+        self.malformed.get()
+    }
+
+    pub(crate) fn is_idle(&self) -> bool {
+        self.phase.get() == Phase::Idle
+    }
+
+    /// Start of the current phase.
+    pub(crate) fn since(&self) -> Instant {
+        self.since.get()
+    }
+
+    /// Closes the connection if its phase has timed out. Returns true the first time.
+    pub(crate) fn expire(&self, now: Instant, limits: &Limits) -> bool {
+        let max = match self.phase.get() {
+            Phase::Idle => limits.idle_max,
+            Phase::Head => limits.header_read_max,
+            Phase::Serving => return false,
+            Phase::Responding(_) => limits.stall_max,
+        };
+        now.saturating_duration_since(self.since.get()) > max && self.close()
+    }
+
+    /// Closes the connection gracefully and returns true; a second call aborts its task.
+    pub(crate) fn close(&self) -> bool {
+        if self.expired.replace(true) {
+            if let Some(task) = &*self.task.borrow() {
+                task.abort();
+            }
+            return false;
+        }
+        if matches!(self.phase.get(), Phase::Responding(_)) {
+            self.reset.set(true);
+        }
+        if let Some(waker) = self.waker.take() {
+            waker.wake();
+        }
+        true
+    }
+
+    fn register_waker(&self, waker: &Waker) {
+        let mut stored = self.waker.borrow_mut();
+        if !stored.as_ref().is_some_and(|stored| stored.will_wake(waker)) {
+            *stored = Some(waker.clone());
+        }
+    }
+}
+
+/// A client's connection, without or with TLS.
+pub(crate) type ClientStream = Either<TcpStream, Box<TlsStream<TcpStream>>>;
+
+/// Performs the TLS handshake on the client port. A client that sends plain HTTP gets an error response that says so.
+pub(crate) async fn accept_tls(
+    acceptor: &PublicAcceptor,
+    mut stream: TcpStream,
+    state: &Rc<ClientState>,
+) -> io::Result<ClientStream> {
+    // The sweep closes a connection that sends nothing.
+    let mut first = [0];
+    stream.peek(&mut first).await?;
+    // An HTTP method starts with a letter, a TLS record with a control character.
+    if first[0].is_ascii_uppercase() {
+        let problem = Problem::new(Code::RequestInvalid, "This port requires TLS. Use an https:// URL.");
+        stream.write_all(&problem::raw(&problem)).await?;
+        drain(Either::Left(stream), state.clone()).await;
+        return Err(io::Error::other("the client sent plain HTTP"));
+    }
+    Ok(Either::Right(Box::new(acceptor.accept(stream).await?)))
+}
+
+fn tcp(stream: &ClientStream) -> &TcpStream {
+    match stream {
+        Either::Left(stream) => stream,
+        Either::Right(stream) => stream.get_ref().0,
+    }
+}
+
+/// Best-effort write that never waits.
+fn write_now(mut stream: Pin<&mut ClientStream>, bytes: &[u8]) {
+    let mut cx = Context::from_waker(Waker::noop());
+    if stream.as_mut().poll_write(&mut cx, bytes).is_ready() {
+        let _ = stream.poll_flush(&mut cx);
+    }
+}
+
+/// IO adapter between a client socket and hyper.
+pub(crate) struct ClientIo {
+    /// Only absent while dropping.
+    stream: Option<ClientStream>,
+    state: Rc<ClientState>,
+    /// Problem response that replaces hyper's bodiless error, and the bytes written so far.
+    rejection: Option<(Vec<u8>, usize)>,
+}
+
+impl ClientIo {
+    pub(crate) fn new(stream: ClientStream, state: Rc<ClientState>) -> Self {
+        Self { stream: Some(stream), state, rejection: None }
+    }
+
+    fn stream(&mut self) -> io::Result<Pin<&mut ClientStream>> {
+        self.stream.as_mut().map(Pin::new).ok_or_else(|| io::ErrorKind::NotConnected.into())
+    }
+
+    /// Sends 408 if the client timed out within a request head.
+    fn send_timeout(&mut self) {
+        if self.state.phase.get() == Phase::Head
+            && let Some(stream) = &mut self.stream
+        {
+            let problem =
+                Problem::new(Code::RequestIncomplete, "Timed out while reading the request headers.");
+            write_now(Pin::new(stream), &problem::raw(&problem));
+            self.state.linger();
+        }
+    }
+
+    /// Writes a problem response in place of hyper's own error response.
+    fn poll_reject(&mut self, cx: &mut Context<'_>, original: &[u8]) -> Poll<io::Result<usize>> {
+        let (replacement, mut written) =
+            self.rejection.take().unwrap_or_else(|| (parse_error_response(original), 0));
+        self.state.malformed.set(true);
+        self.state.linger();
+        while written < replacement.len() {
+            match self.stream()?.poll_write(cx, &replacement[written..]) {
+                Poll::Ready(result) => written += result?,
+                Poll::Pending => {
+                    self.rejection = Some((replacement, written));
+                    return Poll::Pending;
+                }
+            }
+        }
+        Poll::Ready(Ok(original.len()))
+    }
+}
+
+/// Converts hyper's bodiless parse error response into problem details.
+fn parse_error_response(original: &[u8]) -> Vec<u8> {
+    let status =
+        original.get(9..12).and_then(|code| std::str::from_utf8(code).ok()?.parse().ok()).unwrap_or(400);
+    let (code, detail) = match status {
+        431 => (Code::RequestTooLarge, "The request's headers are too many or too large."),
+        414 => (Code::RequestTooLarge, "The request's path is too long."),
+        _ => (Code::RequestInvalid, "The request is not well-formed HTTP/1.1."),
+    };
+    let mut problem = Problem::new(code, detail);
+    problem.status = status;
+    problem::raw(&problem)
+}
+
+impl AsyncRead for ClientIo {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buf: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        if self.state.expired.get() {
+            self.send_timeout();
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
+        let before = buf.filled().len();
+        let result = self.stream()?.poll_read(cx, buf);
+        match result {
+            Poll::Pending => self.state.register_waker(cx.waker()),
+            Poll::Ready(_) if buf.filled().len() > before && self.state.is_idle() => {
+                self.state.enter(Phase::Head);
+            }
+            Poll::Ready(_) => {}
+        }
+        result
+    }
+}
+
+impl AsyncWrite for ClientIo {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        if self.state.expired.get() {
+            return Poll::Ready(Err(io::ErrorKind::TimedOut.into()));
+        }
+        // A write outside a request is hyper's response to a parse error.
+        if matches!(self.state.phase.get(), Phase::Idle | Phase::Head) {
+            return self.poll_reject(cx, buf);
+        }
+        let result = self.stream()?.poll_write(cx, buf);
+        match result {
+            Poll::Pending => self.state.register_waker(cx.waker()),
+            Poll::Ready(_) => self.state.since.set(self.state.clock.now()),
+        }
+        result
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        ready!(self.stream()?.poll_flush(cx))?;
+        // hyper flushes when it has written everything it has.
+        if self.state.phase.get() == Phase::Responding(true) {
+            self.state.enter(Phase::Idle);
+        }
+        Poll::Ready(Ok(()))
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        if self.state.reset.get() {
+            return Poll::Ready(Ok(())); // `drop` resets the connection
+        }
+        self.stream()?.poll_shutdown(cx)
+    }
+}
+
+impl Drop for ClientIo {
+    fn drop(&mut self) {
+        let Some(stream) = self.stream.take() else { return };
+        if self.state.reset.get() {
+            let _ = tcp(&stream).set_zero_linger();
+        } else if self.state.linger.get() && tokio::runtime::Handle::try_current().is_ok() {
+            tokio::task::spawn_local(drain(stream, self.state.clone()));
+        }
+    }
+}
+
+/// Lingering close: discards unread input, which would otherwise cause a reset that can lose the response.
+async fn drain(mut stream: ClientStream, _counted: Rc<ClientState>) {
+    let rest = async {
+        stream.shutdown().await?;
+        let mut sink = [0; 4096];
+        let mut remaining = LINGER_BYTES_MAX;
+        while remaining > 0 {
+            match stream.read(&mut sink).await? {
+                0 => break,
+                read => remaining = remaining.saturating_sub(read),
+            }
+        }
+        io::Result::Ok(())
+    };
+    let _ = tokio::time::timeout(LINGER_MAX, rest).await;
+}

@@ -1,0 +1,353 @@
+//! A single attempt to forward a request to a local instance or to the gateway of the unit's home.
+
+use std::io::Write;
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use bytes::Bytes;
+use dujiang_api::error::PROBLEM_MEDIA_TYPE;
+use dujiang_api::protocol::HEADER_HOP;
+use dujiang_api::{Code, Problem};
+use dujiang_routing::{Destination, Target};
+use http::{Response, StatusCode, header};
+use http_body_util::{BodyExt, Limited};
+
+use crate::context::{RequestContext, Route, UpstreamRequest};
+use crate::limits::{PROBLEM_BYTES_MAX, STALL_MAX, TICK, TOTAL_MAX};
+use crate::payload::{Payload, PayloadError};
+use crate::problem;
+use crate::response_body::{ResponseBody, problem_response};
+use crate::response_head::ResponseHead;
+use crate::stats::InFlight;
+use crate::upstream::{Connection, Exchange, ExchangeError, Upstream};
+
+pub(crate) enum AttemptResult {
+    /// A response for the client.
+    Response(Response<ResponseBody>),
+    /// The request was definitely not executed.
+    NotExecuted(Problem),
+    /// The request may have been executed.
+    Unknown(&'static str),
+}
+
+enum ForwardError {
+    /// No byte was sent.
+    Unsent,
+    /// Bytes were sent, so the request may have been executed.
+    Sent(&'static str),
+    /// Reading the client's body failed.
+    Payload(PayloadError),
+}
+
+impl RequestContext<'_> {
+    /// Forwards the request once, using the current routing table.
+    pub(crate) async fn attempt(&mut self, outgoing: &mut UpstreamRequest<'_>) -> AttemptResult {
+        let route = match self.route(outgoing.request) {
+            Ok(route) => route,
+            Err(problem) if problem.is_not_executed() => return AttemptResult::NotExecuted(problem),
+            Err(problem) => return AttemptResult::Response(problem_response(&problem)),
+        };
+        let mut in_flight = None;
+        let compiled = match route.target {
+            Target::Application(application) => {
+                return self.via_instances(outgoing, &route, application, &mut in_flight).await;
+            }
+            Target::Unit(unit) => &route.view.compiled.units[unit],
+        };
+        let Some(unit) = route.unit() else { return AttemptResult::Unknown("The route is not known.") };
+        if compiled.destination == Destination::Hold {
+            return AttemptResult::NotExecuted(problem::unavailable("The unit is moving."));
+        }
+        if unit.shard.in_flight.get() >= self.worker.limits.in_flight_per_unit_max {
+            return AttemptResult::NotExecuted(problem::overloaded(
+                "Too many requests are in flight for this unit.",
+            ));
+        }
+        in_flight = Some(self.worker.in_flight(&unit.shard));
+        match &unit.mesh {
+            None => self.via_instances(outgoing, &route, compiled.application, &mut in_flight).await,
+            Some(gateway) => match self.exchange(outgoing, &route, gateway).await {
+                Ok((head, connection, fully_sent)) => {
+                    self.handle_response(outgoing, gateway, head, connection, fully_sent, in_flight).await
+                }
+                Err(ForwardError::Unsent) => {
+                    AttemptResult::NotExecuted(problem::unavailable("The unit's home cannot be reached."))
+                }
+                Err(ForwardError::Sent(reason)) => AttemptResult::Unknown(reason),
+                Err(ForwardError::Payload(error)) => AttemptResult::Response(self.bad_payload(error)),
+            },
+        }
+    }
+
+    /// Tries instances round-robin until one has been sent any data.
+    async fn via_instances(
+        &mut self,
+        outgoing: &mut UpstreamRequest<'_>,
+        route: &Route,
+        application: usize,
+        in_flight: &mut Option<InFlight>,
+    ) -> AttemptResult {
+        let instances = route.view.applications[application].round_robin();
+        for instance in instances.filter(|i| i.health.as_ref().is_none_or(|health| health.admits())) {
+            match self.exchange(outgoing, route, instance).await {
+                Ok((head, connection, fully_sent)) => {
+                    instance.record_success();
+                    return self
+                        .handle_response(outgoing, instance, head, connection, fully_sent, in_flight.take())
+                        .await;
+                }
+                Err(ForwardError::Unsent) => instance.record_failure(),
+                Err(ForwardError::Sent(reason)) => {
+                    instance.record_failure();
+                    return AttemptResult::Unknown(reason);
+                }
+                Err(ForwardError::Payload(error)) => return AttemptResult::Response(self.bad_payload(error)),
+            }
+        }
+        AttemptResult::NotExecuted(problem::unavailable(
+            "The application has no ready instance in this data center.",
+        ))
+    }
+
+    /// Sends the request over a pooled connection, or over a new one if the pooled one was closed.
+    async fn exchange(
+        &mut self,
+        outgoing: &mut UpstreamRequest<'_>,
+        route: &Route,
+        target: &Rc<Upstream>,
+    ) -> Result<(ResponseHead, Connection, bool), ForwardError> {
+        self.stats.upstream = Some(target.address);
+        let retryable = outgoing.request.is_retryable();
+        if let Some(idle) = target.take_idle(!retryable) {
+            self.worker.counts.upstream_reused.add(1);
+            match self.exchange_over(idle, outgoing, route, target).await {
+                // A connection closed while idle does not count against the upstream's health.
+                Err((ForwardError::Unsent, _)) => {}
+                Err((ForwardError::Sent(_), true)) if retryable && outgoing.payload.is_replayable() => {
+                    outgoing.unknown |= !outgoing.request.is_read();
+                }
+                other => return other.map_err(|(failed, _)| failed),
+            }
+        }
+        self.worker.counts.upstream_opened.add(1);
+        let result = target.connect(self.worker.limits.connect_max).await;
+        let connection = result.map_err(|error| {
+            tracing::debug!(upstream = %target.address, %error, "cannot connect");
+            ForwardError::Unsent
+        })?;
+        self.exchange_over(connection, outgoing, route, target).await.map_err(|(failed, _)| failed)
+    }
+
+    /// Sends the request over `connection`. The flag in the error is true if the connection was closed.
+    async fn exchange_over(
+        &mut self,
+        mut connection: Connection,
+        outgoing: &mut UpstreamRequest<'_>,
+        route: &Route,
+        target: &Rc<Upstream>,
+    ) -> Result<(ResponseHead, Connection, bool), (ForwardError, bool)> {
+        self.stats.attempts += 1;
+        outgoing.complete(route.unit().map(|unit| (&unit.headers[..], unit.mesh.is_some())));
+        let method = &outgoing.request.parts.method;
+        let mut exchange = Exchange::new(&mut connection, method, &mut outgoing.head, &mut outgoing.payload);
+        let mut watchdog = Watchdog { last_progress_at: Instant::now(), progress: 0 };
+        let result = loop {
+            if let Ok(result) = tokio::time::timeout(TICK, exchange.run()).await {
+                break result.map_err(|error| classify_error(&error, exchange.sent, target));
+            }
+            let retryable = outgoing.request.is_retryable();
+            if let Some(failed) = watchdog.check(self, retryable, route, target, &exchange) {
+                break Err((failed, false));
+            }
+        };
+        let (head, fully_sent) = result?;
+        Ok((head, connection, fully_sent))
+    }
+
+    /// Converts an upstream response into the attempt's result.
+    async fn handle_response(
+        &self,
+        outgoing: &UpstreamRequest<'_>,
+        target: &Rc<Upstream>,
+        head: ResponseHead,
+        connection: Connection,
+        fully_sent: bool,
+        in_flight: Option<InFlight>,
+    ) -> AttemptResult {
+        let ResponseHead { status, headers, framing, keep_alive } = head;
+        if !fully_sent {
+            self.client.linger(); // the client is still sending the request body
+        }
+        let body = ResponseBody::from_upstream(
+            framing,
+            connection,
+            keep_alive && fully_sent,
+            target,
+            self.client,
+            in_flight,
+        );
+        let mut response = Response::new(body);
+        *response.status_mut() = status;
+        *response.headers_mut() = headers;
+        // Retries are left to the gateway that the client connected to.
+        if self.client.is_gateway() || !may_be_retryable(&response) {
+            return AttemptResult::Response(response);
+        }
+        let (response, problem) = Box::pin(read_problem(response)).await;
+        match problem {
+            Some(problem) => classify(outgoing, response, problem),
+            None => AttemptResult::Response(response),
+        }
+    }
+}
+
+/// Decides whether an upstream problem is retried or returned.
+fn classify(
+    outgoing: &UpstreamRequest<'_>,
+    response: Response<ResponseBody>,
+    problem: Problem,
+) -> AttemptResult {
+    let replayable = outgoing.payload.is_replayable();
+    let retryable = replayable && outgoing.request.is_retryable();
+    match problem.platform_code() {
+        _ if problem.is_not_executed() && (replayable || outgoing.unknown) => {
+            AttemptResult::NotExecuted(problem)
+        }
+        // An idempotent retry reveals the outcome.
+        Some(Code::OutcomeUnknown) if retryable => {
+            AttemptResult::Unknown("The application does not know the outcome.")
+        }
+        // Our earlier attempt is still running; wait for its outcome.
+        Some(Code::IdempotencyInProgress) if retryable && outgoing.unknown => {
+            AttemptResult::Unknown("An earlier attempt is still being served.")
+        }
+        _ => AttemptResult::Response(response),
+    }
+}
+
+fn may_be_retryable(response: &Response<ResponseBody>) -> bool {
+    matches!(
+        response.status(),
+        StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT | StatusCode::CONFLICT
+    ) && response
+        .headers()
+        .get(header::CONTENT_TYPE)
+        .is_some_and(|media_type| media_type.as_bytes().starts_with(PROBLEM_MEDIA_TYPE.as_bytes()))
+}
+
+/// Buffers a small body and parses it as problem details, leaving the response intact.
+async fn read_problem(response: Response<ResponseBody>) -> (Response<ResponseBody>, Option<Problem>) {
+    let (parts, body) = response.into_parts();
+    let small =
+        hyper::body::Body::size_hint(&body).upper().is_some_and(|max| max <= PROBLEM_BYTES_MAX as u64);
+    if !small {
+        return (Response::from_parts(parts, body), None);
+    }
+    let bytes = match body.as_buffered() {
+        Some(bytes) => bytes.clone(),
+        None => {
+            match tokio::time::timeout(STALL_MAX, Limited::new(body, PROBLEM_BYTES_MAX).collect()).await {
+                Ok(Ok(collected)) => collected.to_bytes(),
+                // The partially consumed body cannot be restored.
+                Ok(Err(_)) | Err(_) => Bytes::new(),
+            }
+        }
+    };
+    let problem = serde_json::from_slice(&bytes).ok();
+    (Response::from_parts(parts, ResponseBody::buffered(bytes)), problem)
+}
+
+impl UpstreamRequest<'_> {
+    /// Appends the per-attempt headers and a buffered body to the request head.
+    fn complete(&mut self, unit: Option<(&[u8], bool)>) {
+        let out = &mut self.head;
+        out.truncate(self.head_len);
+        if let Some((identity, hop)) = unit {
+            out.extend_from_slice(identity);
+            if hop {
+                out.extend_from_slice(HEADER_HOP.as_bytes());
+                out.extend_from_slice(b": 1\r\n");
+            }
+        }
+        // Writing to a vector cannot fail.
+        let _ = match &self.payload {
+            Payload::None if self.request.is_read() => out.write_all(b"\r\n"),
+            Payload::None => out.write_all(b"content-length: 0\r\n\r\n"),
+            Payload::Buffered { bytes: body, .. } => {
+                write!(out, "content-length: {}\r\n\r\n", body.len()).and_then(|()| out.write_all(body))
+            }
+            Payload::Stream(stream) => match stream.length {
+                Some(length) => write!(out, "content-length: {length}\r\n\r\n"),
+                None => out.write_all(b"transfer-encoding: chunked\r\n\r\n"),
+            },
+        };
+    }
+}
+
+fn classify_error(broken: &ExchangeError, sent: u64, target: &Upstream) -> (ForwardError, bool) {
+    tracing::debug!(upstream = %target.address, sent, error = %broken, "upstream request failed");
+    let closed = matches!(broken, ExchangeError::Closed | ExchangeError::Io(_));
+    let failed = match broken {
+        ExchangeError::Payload(error) => ForwardError::Payload(*error),
+        _ if sent == 0 => ForwardError::Unsent,
+        ExchangeError::Response(_) => ForwardError::Sent("The upstream response is invalid."),
+        ExchangeError::Closed | ExchangeError::Io(_) => {
+            ForwardError::Sent("The upstream connection closed before the response.")
+        }
+    };
+    (failed, closed)
+}
+
+/// Detects stalled or obsolete upstream requests.
+struct Watchdog {
+    last_progress_at: Instant,
+    progress: u64,
+}
+
+impl Watchdog {
+    /// Returns an error if the attempt should be abandoned.
+    fn check(
+        &mut self,
+        context: &RequestContext<'_>,
+        retryable: bool,
+        route: &Route,
+        target: &Upstream,
+        exchange: &Exchange<'_>,
+    ) -> Option<ForwardError> {
+        if exchange.progress != self.progress {
+            self.progress = exchange.progress;
+            self.last_progress_at = Instant::now();
+        }
+        let stalled_for = self.last_progress_at.elapsed();
+        if exchange.starved && stalled_for >= context.worker.limits.stall_max {
+            return Some(ForwardError::Payload(PayloadError::TimedOut));
+        }
+        let failed =
+            |reason| if exchange.sent == 0 { ForwardError::Unsent } else { ForwardError::Sent(reason) };
+        if !exchange.starved && stalled_for >= context.worker.limits.first_byte_max
+            || context.started.elapsed() >= TOTAL_MAX
+        {
+            return Some(failed("Timed out waiting for the upstream response."));
+        }
+        // A former home or a dead instance will not respond, so retry elsewhere if that is safe.
+        let obsolete =
+            context.has_moved(route) || target.health.as_ref().is_some_and(|health| health.is_down());
+        (retryable && obsolete).then(|| failed("The unit has moved, or the instance is down."))
+    }
+}
+
+impl RequestContext<'_> {
+    /// Whether the unit's epoch has advanced since the request was routed.
+    fn has_moved(&self, route: &Route) -> bool {
+        let Target::Unit(unit) = route.target else { return false };
+        let original = &route.view.compiled.units[unit];
+        let Some(view) = self.worker.view() else { return false };
+        view.compiled.units.iter().any(|now| now.unit == original.unit && now.epoch > original.epoch)
+    }
+}
+
+/// Exponential backoff before a retry, counted from 0.
+pub(crate) fn backoff(retry: u32) -> Duration {
+    let delay = crate::limits::BACKOFF_FIRST.saturating_mul(1 << retry.min(16));
+    delay.min(crate::limits::BACKOFF_MAX)
+}

@@ -1,0 +1,228 @@
+//! Gateway lifecycle: binds the listeners, starts the threads and shuts them down.
+
+use std::net::{SocketAddr, TcpListener};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, mpsc};
+use std::thread::JoinHandle;
+
+use dujiang_api::Revision;
+use dujiang_client::Client;
+use dujiang_pki::{Acceptor, AllowedPeers, CertificateReloader, Connector, Identity, Role};
+use tokio::sync::watch;
+
+use crate::access_log::{self, AccessLogQueue};
+use crate::control_link::ControlLink;
+use crate::error::Error;
+use crate::health::HealthRegistry;
+use crate::limits::CONNECT_MAX;
+use crate::metrics::Metrics;
+use crate::options::{AccessLog, Options};
+use crate::response_journal::{self, JournalQueue};
+use crate::stats::Counts;
+use crate::threads::{self, Event};
+use crate::worker::{self, TlsConfig};
+use crate::{affinity, dns, listen};
+
+/// A running gateway. Dropping it stops it, as [`stop`](Self::stop) does.
+pub struct Gateway {
+    addresses: Addresses,
+    counts: Arc<Counts>,
+    stop: watch::Sender<bool>,
+    threads: Vec<JoinHandle<()>>,
+    event_tx: mpsc::Sender<Event>,
+    event_rx: mpsc::Receiver<Event>,
+}
+
+/// Bound addresses of a gateway.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Addresses {
+    /// For clients.
+    pub clients: SocketAddr,
+    /// For other gateways.
+    pub mesh: SocketAddr,
+    /// For health checks and metrics.
+    pub admin: SocketAddr,
+}
+
+/// The sockets of a gateway.
+struct Sockets {
+    clients: Vec<TcpListener>,
+    mesh: Vec<TcpListener>,
+    admin: TcpListener,
+    addresses: Addresses,
+}
+
+impl Sockets {
+    fn open(options: &Options, threads: usize) -> Result<Self, Error> {
+        let (admin, admin_address) = listen::exclusive(options.admin)?;
+        let (clients, clients_address) = listen::shared(options.listen, threads)?;
+        let (mesh, mesh_address) = listen::shared(options.mesh, threads)?;
+        let addresses = Addresses { clients: clients_address, mesh: mesh_address, admin: admin_address };
+        Ok(Self { clients, mesh, admin, addresses })
+    }
+}
+
+impl Gateway {
+    /// Starts a gateway; it listens when this returns. With a cached routing table it serves at once.
+    pub fn start(options: Options) -> Result<Self, Error> {
+        let threads = options.threads.max(1);
+        let sockets = Sockets::open(&options, threads)?;
+        let (stop, stopped) = watch::channel(false);
+        let (event_tx, event_rx) = mpsc::channel();
+        let counts = Arc::new(Counts::new(threads));
+        let health = Arc::new(HealthRegistry::default());
+        let (table, table_rx) = watch::channel(None);
+        let (dns_table, dns_table_rx) = watch::channel(None);
+        // If a later step fails, dropping `gateway` stops the threads already started.
+        let mut gateway =
+            Self { addresses: sockets.addresses, counts, stop, threads: Vec::new(), event_tx, event_rx };
+        let log = gateway.start_log(&options.access_log, threads)?;
+        let certificates = CertificateReloader::open(&options.certificates)?;
+        let peers = TlsConfig {
+            clients: (!options.certificates.is_empty()).then(|| certificates.acceptor()),
+            instances: Connector::new(&options.identity, expect_instances(&options.identity))?,
+            gateways: Connector::new(&options.identity, AllowedPeers::roles(&[Role::Gateway]))?,
+            mesh: Acceptor::new(
+                &options.identity,
+                AllowedPeers::roles(&[Role::Gateway]).or(expect_instances(&options.identity)),
+            )?,
+        };
+        let admin = Acceptor::new(&options.identity, AllowedPeers::any())?;
+        let journal = gateway.start_journal(options.response_journal.as_deref(), threads)?;
+        let link = Arc::new(ControlLink {
+            control: Client::new(&options.control, &options.identity)?,
+            probe: http_client(&options.identity, expect_instances(&options.identity))?,
+            table,
+            dns_table,
+            counts: gateway.counts.clone(),
+            health: health.clone(),
+            dc: options.dc.clone(),
+            cache: options.cache,
+        });
+        let (counts, metrics_table) = (gateway.counts.clone(), table_rx.clone());
+        let metrics = Arc::new(Metrics { counts, health: health.clone(), table: metrics_table });
+        let server = dns::Server {
+            local_dc: options.dc,
+            host: options.listen.ip(),
+            dns_table: dns_table_rx,
+            client: http_client(&options.identity, AllowedPeers::roles(&[Role::Gateway]))?,
+        };
+        gateway.threads.push(threads::dns_server(server, stopped.clone(), &gateway.event_tx)?);
+        let background = threads::background(
+            link,
+            (sockets.admin, admin),
+            metrics,
+            certificates,
+            stopped.clone(),
+            &gateway.event_tx,
+        )?;
+        gateway.threads.push(background);
+        let cores = affinity::assign_cores(threads);
+        for (number, (clients, mesh)) in sockets.clients.into_iter().zip(sockets.mesh).enumerate() {
+            let config = worker::WorkerConfig {
+                number,
+                threads,
+                core: cores.get(number).copied(),
+                limits: options.limits.clone(),
+                tls: peers.clone(),
+                table: table_rx.clone(),
+                stop: stopped.clone(),
+                counts: gateway.counts.clone(),
+                health: health.clone(),
+                log: log.clone(),
+                journal: journal.clone(),
+            };
+            gateway.threads.push(threads::worker(config, [clients, mesh], &gateway.event_tx)?);
+        }
+        let Addresses { clients, mesh, admin } = gateway.addresses;
+        tracing::info!(%clients, %mesh, %admin, threads, "gateway listening");
+        Ok(gateway)
+    }
+
+    fn start_log(&mut self, log: &AccessLog, threads: usize) -> Result<Option<AccessLogQueue>, Error> {
+        let result = access_log::open(log, threads).map_err(|source| {
+            let path =
+                if let AccessLog::File(path) = log { path.clone() } else { PathBuf::from("/dev/stdout") };
+            Error::AccessLog { path, source }
+        })?;
+        let Some((queue, write)) = result else { return Ok(None) };
+        self.threads.push(threads::spawn("gateway-log", &self.event_tx, write)?);
+        Ok(Some(queue))
+    }
+
+    fn start_journal(&mut self, path: Option<&Path>, threads: usize) -> Result<Option<JournalQueue>, Error> {
+        let Some(path) = path else { return Ok(None) };
+        let result = response_journal::open(path, threads);
+        let (queue, write) = result.map_err(|source| Error::AccessLog { path: path.to_owned(), source })?;
+        self.threads.push(threads::spawn("gateway-journal", &self.event_tx, write)?);
+        Ok(Some(queue))
+    }
+
+    /// The bound addresses.
+    pub fn addresses(&self) -> Addresses {
+        self.addresses
+    }
+
+    /// Oldest routing table version in use by any worker; 0 before the first table.
+    pub fn table_version(&self) -> Revision {
+        self.counts.adopted_by_all()
+    }
+
+    /// Stops accepting, drains in-flight requests up to a timeout, and joins all threads.
+    pub fn stop(mut self) {
+        self.shut_down();
+    }
+
+    fn shut_down(&mut self) {
+        self.stop.send_replace(true);
+        // Join workers first: the writer threads exit only when the workers have dropped their queues.
+        for thread in self.threads.drain(..).rev() {
+            if thread.join().is_err() {
+                tracing::error!("a thread of the gateway panicked");
+            }
+        }
+    }
+}
+
+impl Drop for Gateway {
+    fn drop(&mut self) {
+        self.shut_down();
+    }
+}
+
+/// Runs a gateway until SIGTERM or SIGINT, then shuts down gracefully. Fails if startup fails or any thread
+/// exits, so that the supervisor restarts the process.
+pub fn run(options: Options) -> Result<(), Error> {
+    let gateway = Gateway::start(options)?;
+    let name = "gateway-signals";
+    let event_tx = gateway.event_tx.clone();
+    // A detached thread waits for signals, so this works both inside and outside a runtime.
+    threads::spawn(name, &gateway.event_tx, move || {
+        let _ = event_tx.send(Event::Signal(threads::wait_for_signal())); // fails only after shutdown
+    })?;
+    let result = match gateway.event_rx.recv() {
+        Ok(Event::Signal(Ok(()))) => {
+            tracing::info!("gateway stopping");
+            Ok(())
+        }
+        Ok(Event::Signal(Err(source))) => Err(Error::Thread { name: name.to_owned(), source }),
+        Ok(Event::ThreadExited(name)) => Err(Error::Stopped { name }),
+        Err(mpsc::RecvError) => Err(Error::Stopped { name: name.to_owned() }),
+    };
+    gateway.stop();
+    result
+}
+
+/// Accepts application certificates of the local data center.
+fn expect_instances(identity: &Identity) -> AllowedPeers {
+    let applications = AllowedPeers::roles(&[Role::Application]);
+    match identity.name().dc() {
+        Some(dc) => applications.within(dc),
+        None => applications,
+    }
+}
+
+fn http_client(identity: &Identity, expect: AllowedPeers) -> Result<reqwest::Client, Error> {
+    let client = dujiang_pki::http_client(identity, expect)?;
+    client.connect_timeout(CONNECT_MAX).build().map_err(Error::Client)
+}

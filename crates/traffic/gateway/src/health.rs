@@ -1,0 +1,196 @@
+//! Instance health: active readiness probes and a passive circuit breaker.
+
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use dujiang_service::lock;
+
+use crate::limits::{
+    EJECTION_TIME, PASSIVE_FAILURES, PROBE_DOWN_INTERVAL, PROBE_FAILURES, PROBE_INTERVAL, PROBE_TIMEOUT,
+};
+
+/// Health of one instance, shared by all threads. Read on every request, written only when something changes.
+#[derive(Debug)]
+pub(crate) struct Health {
+    created_at: Instant,
+    /// Set by failed probes.
+    down: AtomicBool,
+    probe_failures: AtomicU32,
+    exchange_failures: AtomicU32,
+    /// End of a passive ejection in ms since `created_at`; 0 if not ejected.
+    ejected_until_ms: AtomicU64,
+}
+
+impl Health {
+    /// Starts healthy, so that a restarted gateway serves immediately.
+    fn new() -> Self {
+        Self {
+            created_at: Instant::now(),
+            down: AtomicBool::new(false),
+            probe_failures: AtomicU32::new(0),
+            exchange_failures: AtomicU32::new(0),
+            ejected_until_ms: AtomicU64::new(0),
+        }
+    }
+
+    /// Whether a request may be sent. After an ejection expires, one trial request is admitted.
+    pub(crate) fn admits(&self) -> bool {
+        if self.down.load(Ordering::Relaxed) {
+            return false;
+        }
+        let until = self.ejected_until_ms.load(Ordering::Relaxed);
+        until == 0 || self.half_open(until, self.created_at.elapsed())
+    }
+
+    fn half_open(&self, until: u64, now: Duration) -> bool {
+        let now = millis(now);
+        let next = now + millis(EJECTION_TIME);
+        now >= until
+            && self
+                .ejected_until_ms
+                .compare_exchange(until, next, Ordering::Relaxed, Ordering::Relaxed)
+                .is_ok()
+    }
+
+    /// Whether probes have marked the instance down.
+    pub(crate) fn is_down(&self) -> bool {
+        self.down.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn is_healthy(&self) -> bool {
+        !self.is_down() && self.ejected_until_ms.load(Ordering::Relaxed) == 0
+    }
+
+    pub(crate) fn record_success(&self) {
+        if self.exchange_failures.load(Ordering::Relaxed) != 0 {
+            self.exchange_failures.store(0, Ordering::Relaxed);
+            self.ejected_until_ms.store(0, Ordering::Relaxed);
+        }
+    }
+
+    /// Records a transport failure: connection refused, reset or timeout.
+    pub(crate) fn record_failure(&self) {
+        if self.exchange_failures.fetch_add(1, Ordering::Relaxed) + 1 >= PASSIVE_FAILURES {
+            let until = millis(self.created_at.elapsed() + EJECTION_TIME);
+            self.ejected_until_ms.store(until, Ordering::Relaxed);
+        }
+    }
+
+    /// Records a probe result. Returns true if the state changed.
+    fn record_probe(&self, healthy: bool) -> bool {
+        if healthy {
+            self.probe_failures.store(0, Ordering::Relaxed);
+            self.record_success();
+            return self.down.swap(false, Ordering::Relaxed);
+        }
+        let failures = self.probe_failures.fetch_add(1, Ordering::Relaxed) + 1;
+        failures >= PROBE_FAILURES && !self.down.swap(true, Ordering::Relaxed)
+    }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
+}
+
+/// Health of all instances of this data center.
+#[derive(Debug, Default)]
+pub(crate) struct HealthRegistry {
+    instances: Mutex<HashMap<SocketAddr, Arc<Health>>>,
+}
+
+impl HealthRegistry {
+    pub(crate) fn get_or_insert(&self, address: SocketAddr) -> Arc<Health> {
+        let mut instances = lock(&self.instances);
+        instances.entry(address).or_insert_with(|| Arc::new(Health::new())).clone()
+    }
+
+    /// All instances.
+    pub(crate) fn all(&self) -> Vec<(SocketAddr, Arc<Health>)> {
+        let instances = lock(&self.instances);
+        let mut all: Vec<_> = instances.iter().map(|(address, health)| (*address, health.clone())).collect();
+        all.sort_by_key(|(address, _)| *address);
+        all
+    }
+
+    /// Tracks exactly `addresses` and returns the new ones, which need a probe task.
+    pub(crate) fn set_instances(&self, addresses: &[SocketAddr]) -> Vec<SocketAddr> {
+        let mut instances = lock(&self.instances);
+        instances.retain(|address, _| addresses.contains(address));
+        let mut new = Vec::new();
+        for address in addresses {
+            instances.entry(*address).or_insert_with(|| {
+                new.push(*address);
+                Arc::new(Health::new())
+            });
+        }
+        new
+    }
+
+    fn contains(&self, address: SocketAddr) -> bool {
+        lock(&self.instances).contains_key(&address)
+    }
+}
+
+/// Probes an instance's readiness until it is removed from the registry.
+pub(crate) async fn probe(registry: Arc<HealthRegistry>, client: reqwest::Client, address: SocketAddr) {
+    let url = format!("https://{address}/readyz");
+    while registry.contains(address) {
+        let health = registry.get_or_insert(address);
+        let response = client.get(&url).timeout(PROBE_TIMEOUT).send().await;
+        let healthy = response.as_ref().is_ok_and(|response| response.status().is_success());
+        if health.record_probe(healthy) {
+            tracing::info!(instance = %address, healthy, "instance readiness changed");
+        }
+        let delay = if healthy { PROBE_INTERVAL } else { PROBE_DOWN_INTERVAL };
+        tokio::time::sleep(delay).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn circuit_breaker_ejects_and_half_opens() {
+        let health = Health::new();
+        health.record_failure();
+        health.record_failure();
+        health.record_success();
+        health.record_failure();
+        health.record_failure();
+        assert!(health.admits(), "only consecutive failures count");
+        health.record_failure();
+        assert!(!health.is_healthy());
+        let until = health.ejected_until_ms.load(Ordering::Relaxed);
+        let later = Duration::from_millis(until);
+        assert!(!health.half_open(until, Duration::from_millis(until - 1)));
+        assert!(health.half_open(until, later));
+        assert!(!health.half_open(until, later), "only one");
+        health.record_success();
+        assert!(health.is_healthy() && health.admits());
+    }
+
+    #[test]
+    fn probes_mark_down_and_up() {
+        let health = Health::new();
+        assert!(!health.record_probe(false) && health.admits());
+        assert!(health.record_probe(false) && !health.admits());
+        assert!(!health.record_probe(false));
+        assert!(health.record_probe(true) && health.admits());
+    }
+
+    #[test]
+    fn registry_tracks_routing_table() {
+        let registry = HealthRegistry::default();
+        let (a, b) = (SocketAddr::from(([127, 0, 0, 1], 1)), SocketAddr::from(([127, 0, 0, 1], 2)));
+        assert_eq!(registry.set_instances(&[a]), [a]);
+        let before = registry.get_or_insert(a);
+        assert_eq!(registry.set_instances(&[a, b]), [b]);
+        assert!(Arc::ptr_eq(&before, &registry.get_or_insert(a)));
+        assert_eq!(registry.set_instances(&[b]), []);
+        assert!(!registry.contains(a));
+    }
+}

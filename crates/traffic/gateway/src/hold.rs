@@ -1,0 +1,119 @@
+//! Holds and retries requests while their unit is unavailable, within time and queue limits.
+
+use std::rc::Rc;
+use std::time::{Duration, Instant};
+
+use dujiang_api::Problem;
+use dujiang_routing::{Destination, Target};
+use http::Response;
+
+use crate::context::{RequestContext, Route, UpstreamRequest};
+use crate::forward::{AttemptResult, backoff};
+use crate::limits::TOTAL_MAX;
+use crate::problem;
+use crate::response_body::{ResponseBody, problem_response};
+use crate::stats::Shard;
+
+impl RequestContext<'_> {
+    /// Retries where that is safe, until there is a response or a limit is reached.
+    pub(crate) async fn retry(
+        &mut self,
+        mut outgoing: UpstreamRequest<'_>,
+        first: AttemptResult,
+    ) -> Response<ResponseBody> {
+        let mut outcome = first;
+        let mut hold = Hold::default();
+        let mut retry = 0;
+        let response = loop {
+            let problem = match outcome {
+                AttemptResult::Response(response) => break response,
+                AttemptResult::NotExecuted(problem) => problem,
+                AttemptResult::Unknown(reason) => {
+                    // Reads have no side effects, so their outcome is never unknown.
+                    outgoing.unknown |= !outgoing.request.is_read();
+                    if !outgoing.request.is_retryable() {
+                        break give_up(&outgoing, &problem::unknown(reason));
+                    }
+                    problem::unavailable(reason)
+                }
+            };
+            if self.client.is_gateway() || !outgoing.payload.is_replayable() {
+                break give_up(&outgoing, &problem);
+            }
+            let Ok(route) = self.route(outgoing.request) else { break give_up(&outgoing, &problem) };
+            if route.unit().is_none() {
+                break give_up(&outgoing, &problem);
+            }
+            if let Err(problem) = hold.wait(self, &route, problem, retry).await {
+                break give_up(&outgoing, &problem);
+            }
+            retry += 1;
+            outcome = self.attempt(&mut outgoing).await;
+        };
+        self.stats.held = hold.finish();
+        response
+    }
+}
+
+/// Builds the final error response.
+fn give_up(outgoing: &UpstreamRequest<'_>, problem: &Problem) -> Response<ResponseBody> {
+    if outgoing.unknown && problem.is_not_executed() {
+        // The last attempt was not executed, but an earlier one may have been.
+        return problem_response(&problem::unknown("An attempt was sent but received no response."));
+    }
+    problem_response(problem)
+}
+
+/// State of a held request.
+#[derive(Default)]
+struct Hold {
+    since: Option<Instant>,
+    shard: Option<std::sync::Arc<Shard>>,
+    permit: Option<crate::stats::HoldPermit>,
+}
+
+impl Hold {
+    /// Waits for a new routing table, or for the backoff if the unit is not on hold. Fails when a limit is
+    /// reached.
+    async fn wait(
+        &mut self,
+        context: &RequestContext<'_>,
+        route: &Route,
+        problem: Problem,
+        retry: u32,
+    ) -> Result<(), Problem> {
+        let Some(unit) = route.unit() else { return Err(problem) };
+        let worker = Rc::clone(context.worker);
+        if self.permit.is_none() {
+            let full = || problem::overloaded("Too many requests are held for this unit.");
+            self.permit = Some(unit.waiting.enter(worker.limits.held_per_unit_max).ok_or_else(full)?);
+            self.shard = Some(unit.shard.clone());
+        }
+        unit.shard.retries.add(1);
+        let since = *self.since.get_or_insert_with(Instant::now);
+        let until = (since + worker.limits.hold_max).min(context.started + TOTAL_MAX);
+        let remaining = until.saturating_duration_since(Instant::now());
+        if remaining.is_zero() {
+            return Err(problem);
+        }
+        let holds = match route.target {
+            Target::Unit(unit) => route.view.compiled.units[unit].destination == Destination::Hold,
+            Target::Application(_) => false,
+        };
+        let delay = if holds { remaining } else { backoff(retry).min(remaining) };
+        let changed = worker.changed.notified();
+        if worker.is_current(&route.view) {
+            // Retry after a timeout too; the next call checks the deadline.
+            let _ = tokio::time::timeout(delay, changed).await;
+        }
+        Ok(())
+    }
+
+    /// Records and returns the hold duration.
+    fn finish(self) -> Duration {
+        let Some((since, shard)) = self.since.zip(self.shard) else { return Duration::ZERO };
+        let duration = since.elapsed();
+        shard.record_hold(duration);
+        duration
+    }
+}

@@ -1,0 +1,52 @@
+//! HTTP gateway: routes each request to the home of its unit and holds it during a cutover.
+//!
+//! ```text
+//! client ─► accept ─► sanitize ─► routing table ─┬─► local instance
+//!                                                ├─► the home's gateway (one mesh hop at most)
+//!                                                └─► hold until the table changes
+//! ```
+//!
+//! Each worker thread has its own listeners (`SO_REUSEPORT`), runtime, connection pools and counters. A separate
+//! thread talks to the control plane, so traffic continues during a control plane outage.
+//!
+//! A request is retried only if that is safe: nothing was sent, the upstream reports that it was not executed, or it
+//! is a read or has an `Idempotency-Key`. Otherwise the response reports an unknown outcome. See [`limits`] for bounds.
+
+mod accept;
+mod access_log;
+mod admin;
+mod affinity;
+mod boundary;
+mod cache;
+mod chunked;
+mod context;
+mod control_link;
+mod counter;
+mod cutover;
+mod dns;
+mod downstream;
+mod error;
+mod forward;
+mod gateway;
+mod health;
+mod hold;
+pub mod limits;
+mod listen;
+mod metrics;
+mod options;
+mod payload;
+mod problem;
+mod proxy;
+mod response_body;
+mod response_head;
+mod response_journal;
+mod sanitize;
+mod stats;
+mod threads;
+mod trace;
+mod upstream;
+mod worker;
+
+pub use error::Error;
+pub use gateway::{Addresses, Gateway, run};
+pub use options::{AccessLog, Limits, Options};

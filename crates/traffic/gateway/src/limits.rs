@@ -1,0 +1,103 @@
+//! Limits and timeouts of the gateway, with the rationale for each value.
+
+use std::time::Duration;
+
+use dujiang_api::rate_limit::Rate;
+
+/// Maximum hold before responding with `unit.unavailable`: twice a typical failover, and below common client
+/// timeouts.
+pub const HOLD_MAX: Duration = Duration::from_secs(10);
+/// Held requests per unit across all threads: about 30 s at 300 requests/s.
+pub const HELD_PER_UNIT_MAX: u64 = 10_000;
+/// Memory for buffered request bodies across all threads. Beyond it, bodies are streamed and cannot be
+/// retried.
+pub const BUFFERED_BYTES_MAX: usize = 64 << 20;
+/// Largest body that is buffered, which enables retries and shields instances from slow clients.
+pub const REPLAY_BODY_BYTES_MAX: usize = 64 << 10;
+/// Initial retry backoff while the routing table is unchanged.
+pub const BACKOFF_FIRST: Duration = Duration::from_millis(5);
+/// Maximum retry backoff. On average, half of it is added to the latency.
+pub const BACKOFF_MAX: Duration = Duration::from_millis(100);
+
+/// Size of the request line and headers. HAProxy and nginx default to 8 to 16 KiB.
+pub const HEAD_BYTES_MAX: usize = 16 << 10;
+/// Size of a request body; ample for API calls.
+pub const BODY_BYTES_MAX: u64 = 8 << 20;
+/// Client connections over all threads. Each costs up to 2 x `HEAD_BYTES_MAX`: 256 MiB if all are malicious.
+pub const CONNECTIONS_MAX: usize = 8_192;
+/// In-flight requests per unit and thread, beyond which the application counts as overloaded.
+pub const IN_FLIGHT_PER_UNIT_MAX: u64 = 4_096;
+
+/// Timeout for reading the request line and headers.
+pub const HEADER_READ_MAX: Duration = Duration::from_secs(10);
+/// Timeout for reading a buffered body.
+pub const BODY_READ_MAX: Duration = Duration::from_secs(20);
+/// Maximum time without progress on a streamed body.
+pub const STALL_MAX: Duration = Duration::from_secs(20);
+/// Idle timeout of client connections.
+pub const IDLE_MAX: Duration = Duration::from_secs(75);
+/// Upstream connect timeout; allows one SYN retransmission (1 s) between regions.
+pub const CONNECT_MAX: Duration = Duration::from_millis(1_500);
+/// Timeout for the first response byte; above applications' lock and statement timeouts.
+pub const FIRST_BYTE_MAX: Duration = Duration::from_secs(15);
+/// Total time until the response head, including retries and holding.
+pub const TOTAL_MAX: Duration = Duration::from_secs(40);
+/// Interval of timeout checks, and thus the resolution of the timeouts above.
+pub const TICK: Duration = Duration::from_millis(250);
+
+/// Idle connections per thread and upstream; matches an instance's concurrency limit to avoid connection
+/// churn.
+pub const POOL_IDLE_PER_TARGET_MAX: usize = 2_048;
+/// How long an idle upstream connection is kept.
+pub const POOL_IDLE_MAX: Duration = Duration::from_secs(30);
+/// Maximum idle time of a connection reused for a non-retryable request; below any server's idle timeout.
+pub const POOL_FRESH_MAX: Duration = Duration::from_secs(1);
+/// Size of the status line and response headers.
+pub const RESPONSE_HEAD_BYTES_MAX: usize = 64 << 10;
+/// Number of response headers; equals hyper's limit for requests.
+pub const HEADERS_MAX: usize = 100;
+/// Upstream read buffer size; fits most responses.
+pub const READ_BYTES: usize = 8 << 10;
+/// Free buffer space below which the buffer grows before a read.
+pub const READ_BYTES_MIN: usize = 1 << 10;
+/// Larger problem documents are forwarded without being parsed.
+pub const PROBLEM_BYTES_MAX: usize = 16 << 10;
+
+/// Probe interval for a healthy instance.
+pub const PROBE_INTERVAL: Duration = Duration::from_millis(500);
+/// Probe interval for an unhealthy instance; short, for fast recovery.
+pub const PROBE_DOWN_INTERVAL: Duration = Duration::from_millis(100);
+/// Timeout of a readiness probe.
+pub const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+/// Consecutive probe failures that mark an instance down.
+pub const PROBE_FAILURES: u32 = 2;
+/// Consecutive request failures that eject an instance.
+pub const PASSIVE_FAILURES: u32 = 3;
+/// Time until an ejected instance gets a trial request.
+pub const EJECTION_TIME: Duration = Duration::from_millis(500);
+
+/// Interval of reports to the control plane. Changes are reported immediately.
+pub const REPORT_INTERVAL: Duration = Duration::from_secs(1);
+/// Minimum time between reports, which coalesces bursts of changes.
+pub const REPORT_GAP: Duration = Duration::from_millis(5);
+/// Timeout of a report.
+pub const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Routine access log entries per thread (100/s); indexing one costs more than proxying the request.
+/// Failed, slow, retried and sampled requests are always logged.
+pub const ROUTINE_LOG_RATE: Rate = Rate::new(100, Duration::from_millis(10));
+/// Latency from which a request is logged as slow.
+pub const SLOW: Duration = Duration::from_secs(1);
+/// New traces sampled per thread (10/s).
+pub const SAMPLE_RATE: Rate = Rate::new(10, Duration::from_millis(100));
+/// Queued access log entries per thread. Further entries are dropped and counted, so requests never wait for
+/// the disk.
+pub const ACCESS_LOG_QUEUE: usize = 8_192;
+/// Queued response journal entries per thread. Further entries are dropped and counted.
+pub const JOURNAL_QUEUE: usize = 8_192;
+/// Batching delay of the response journal; waking the writer per entry would cost more than the request.
+pub const JOURNAL_BATCH_DELAY: Duration = Duration::from_millis(5);
+/// Time allowed for in-flight requests at shutdown.
+pub const DRAIN_MAX: Duration = Duration::from_secs(5);
+/// Connections of the admin listener.
+pub const ADMIN_CONNECTIONS_MAX: usize = 64;

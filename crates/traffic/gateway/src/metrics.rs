@@ -1,0 +1,202 @@
+//! Prometheus collector that aggregates the per-thread counters at scrape time.
+
+use std::fmt;
+use std::sync::Arc;
+
+use dujiang_routing::CompiledTable;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeMetric};
+use prometheus_client::metrics::MetricType;
+use prometheus_client::metrics::counter::ConstCounter;
+use prometheus_client::metrics::gauge::ConstGauge;
+use prometheus_client::registry::Registry;
+use tokio::sync::watch;
+
+use crate::counter::Counter;
+use crate::health::HealthRegistry;
+use crate::stats::{Counts, Histogram, LATENCY_BOUNDS, Shard, ThreadCounts};
+
+pub(crate) struct Metrics {
+    pub(crate) counts: Arc<Counts>,
+    pub(crate) health: Arc<HealthRegistry>,
+    pub(crate) table: watch::Receiver<Option<Arc<CompiledTable>>>,
+}
+
+impl fmt::Debug for Metrics {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("Metrics")
+    }
+}
+
+/// Encodes all metrics in the OpenMetrics text format.
+pub(crate) fn text(metrics: &Arc<Metrics>) -> Result<String, fmt::Error> {
+    let mut registry = Registry::with_prefix("dujiang_gateway");
+    registry.register_collector(Box::new(metrics.clone()));
+    let mut text = String::new();
+    prometheus_client::encoding::text::encode(&mut text, &registry)?;
+    Ok(text)
+}
+
+/// Label value for requests without a unit.
+const NO_UNIT: &str = "none";
+const RESPONSE_CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
+
+type PerUnit = Vec<(String, Vec<Arc<Shard>>)>;
+
+impl Collector for Metrics {
+    fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), fmt::Error> {
+        let mut units: PerUnit =
+            self.counts.all().into_iter().map(|(unit, counts)| (unit.to_string(), counts.shards)).collect();
+        let unrouted = self.counts.threads.iter().map(|thread| thread.unrouted.clone()).collect();
+        units.push((NO_UNIT.to_owned(), unrouted));
+        requests(&mut encoder, &units)?;
+        durations(&mut encoder, &units, "request_duration_seconds", "Time to the response head.", |s| {
+            &s.latency
+        })?;
+        durations(&mut encoder, &units, "hold_duration_seconds", "Time requests were held.", |s| &s.holds)?;
+        self.holding(&mut encoder, &units)?;
+        self.threads(&mut encoder)?;
+        self.instances(&mut encoder)
+    }
+}
+
+fn sum(shards: &[Arc<Shard>], field: impl Fn(&Shard) -> u64) -> u64 {
+    shards.iter().map(|shard| field(shard)).sum()
+}
+
+fn requests(encoder: &mut DescriptorEncoder, units: &PerUnit) -> fmt::Result {
+    let help = "Completed requests by unit and status class.";
+    let mut family = encoder.encode_descriptor("requests", help, None, MetricType::Counter)?;
+    for (unit, shards) in units {
+        for (class, name) in RESPONSE_CLASSES.iter().enumerate() {
+            let total = sum(shards, |shard| shard.responses[class].get());
+            if total > 0 {
+                let labels = [("unit", unit.as_str()), ("status", name)];
+                ConstCounter::new(total).encode(family.encode_family(&labels)?)?;
+            }
+        }
+    }
+    let help = "Request retries.";
+    let mut family = encoder.encode_descriptor("retries", help, None, MetricType::Counter)?;
+    for (unit, shards) in units {
+        let labels = [("unit", unit.as_str())];
+        ConstCounter::new(sum(shards, |shard| shard.retries.get())).encode(family.encode_family(&labels)?)?;
+    }
+    Ok(())
+}
+
+fn durations(
+    encoder: &mut DescriptorEncoder,
+    units: &PerUnit,
+    name: &str,
+    help: &str,
+    field: fn(&Shard) -> &Histogram,
+) -> fmt::Result {
+    let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
+    for (unit, shards) in units {
+        let buckets: Vec<(f64, u64)> = LATENCY_BOUNDS
+            .iter()
+            .enumerate()
+            .map(|(bucket, bound)| (*bound, sum(shards, |shard| field(shard).buckets[bucket].get())))
+            .collect();
+        let count = buckets.iter().map(|(_, count)| count).sum();
+        if count > 0 {
+            let labels = [("unit", unit.as_str())];
+            let seconds = seconds(sum(shards, |shard| field(shard).sum_us.get()));
+            family
+                .encode_family(&labels)?
+                .encode_histogram::<[(&str, &str); 0]>(seconds, count, &buckets, None)?;
+        }
+    }
+    Ok(())
+}
+
+/// Microseconds as seconds. Sums beyond 2^53 µs (285 years) lose accuracy.
+#[expect(clippy::cast_precision_loss, reason = "a metric of 285 years may be off by a microsecond")]
+fn seconds(micros: u64) -> f64 {
+    micros as f64 / 1e6
+}
+
+impl Metrics {
+    fn holding(&self, encoder: &mut DescriptorEncoder, units: &PerUnit) -> fmt::Result {
+        let help = "Longest time a request was held.";
+        let mut family =
+            encoder.encode_descriptor("hold_duration_max_seconds", help, None, MetricType::Gauge)?;
+        for (unit, shards) in units {
+            let longest = shards.iter().map(|shard| shard.hold_longest_us.get()).max().unwrap_or_default();
+            ConstGauge::new(seconds(longest)).encode(family.encode_family(&[("unit", unit.as_str())])?)?;
+        }
+        let all = self.counts.all();
+        let help = "Requests waiting for their unit.";
+        let mut family = encoder.encode_descriptor("held_requests", help, None, MetricType::Gauge)?;
+        for (unit, counts) in &all {
+            ConstGauge::new(counts.waiting.get())
+                .encode(family.encode_family(&[("unit", unit.as_str())])?)?;
+        }
+        let help = "Requests in flight to upstreams.";
+        let mut family = encoder.encode_descriptor("in_flight_requests", help, None, MetricType::Gauge)?;
+        for (unit, counts) in &all {
+            ConstGauge::new(counts.in_flight()).encode(family.encode_family(&[("unit", unit.as_str())])?)?;
+        }
+        Ok(())
+    }
+
+    fn threads(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+        type Field = fn(&ThreadCounts) -> &Counter;
+        let counters: [(&str, &str, Field); 9] = [
+            ("client_connections_accepted", "Client connections accepted.", |t| &t.connections_total),
+            ("client_connections_expired", "Client connections closed by a timeout.", |t| &t.expired),
+            ("malformed_requests", "Connections closed because of invalid HTTP.", |t| &t.malformed),
+            ("client_tls_handshakes_failed", "Failed TLS handshakes on the client port.", |t| {
+                &t.handshakes_failed
+            }),
+            ("upstream_connections_opened", "Connections to instances and gateways.", |t| &t.upstream_opened),
+            ("upstream_connections_reused", "Requests sent over a pooled connection.", |t| {
+                &t.upstream_reused
+            }),
+            ("access_log_suppressed", "Routine access log entries suppressed by the rate limit.", |t| {
+                &t.log_suppressed
+            }),
+            ("access_log_dropped", "Access log entries dropped by a full queue.", |t| &t.log_dropped),
+            ("response_journal_dropped", "Journal entries dropped by a full queue.", |t| &t.journal_dropped),
+        ];
+        let total = |field: Field| self.counts.threads.iter().map(|thread| field(thread).get()).sum::<u64>();
+        for (name, help, field) in counters {
+            let counter = ConstCounter::new(total(field));
+            counter.encode(encoder.encode_descriptor(name, help, None, MetricType::Counter)?)?;
+        }
+        let gauges: [(&str, &str, u64); 4] = [
+            ("client_connections", "Client connections open.", total(|thread| &thread.connections)),
+            ("upstream_connections_idle", "Idle pooled upstream connections.", total(|t| &t.pool_idle)),
+            (
+                "table_version",
+                "Oldest routing table version in use by any worker.",
+                self.counts.adopted_by_all().0,
+            ),
+            ("table_version_received", "Version of the routing table last received.", self.received()),
+        ];
+        for (name, help, value) in gauges {
+            ConstGauge::new(value).encode(encoder.encode_descriptor(
+                name,
+                help,
+                None,
+                MetricType::Gauge,
+            )?)?;
+        }
+        Ok(())
+    }
+
+    fn received(&self) -> u64 {
+        self.table.borrow().as_ref().map(|table| table.version.0).unwrap_or_default()
+    }
+
+    fn instances(&self, encoder: &mut DescriptorEncoder) -> fmt::Result {
+        let help = "1 if requests are sent to the instance.";
+        let mut family = encoder.encode_descriptor("instance_ready", help, None, MetricType::Gauge)?;
+        for (address, health) in self.health.all() {
+            let labels = [("instance", address.to_string())];
+            ConstGauge::new(u64::from(health.is_healthy())).encode(family.encode_family(&labels)?)?;
+        }
+        Ok(())
+    }
+}

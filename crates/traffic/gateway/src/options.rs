@@ -1,0 +1,121 @@
+//! Startup options and configurable limits of the gateway.
+
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::time::Duration;
+
+use dujiang_api::DcId;
+use dujiang_pki::Identity;
+
+use crate::limits;
+
+/// Gateway configuration.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// The local data center.
+    pub dc: DcId,
+    /// The gateway's mTLS identity.
+    pub identity: Identity,
+    /// Control server URLs, e.g. `https://127.0.1.1:7000`. The gateway reports to all and watches one.
+    pub control: Vec<String>,
+    /// Client listen address. Port 0 selects a free port.
+    pub listen: SocketAddr,
+    /// PEM files with certificate, chain and key for clients, selected by SNI; the last is the default. If the list is empty,
+    /// clients are served without TLS.
+    pub certificates: Vec<PathBuf>,
+    /// Listen address for other gateways and local applications.
+    pub mesh: SocketAddr,
+    /// Health checks and metrics.
+    pub admin: SocketAddr,
+    /// Worker threads, each with its own listeners; at least 1.
+    pub threads: usize,
+    /// Cache file for the routing table.
+    pub cache: PathBuf,
+    /// Access log destination.
+    pub access_log: AccessLog,
+    /// Journal file for responses to writes with an `Idempotency-Key`; `None` disables the journal.
+    pub response_journal: Option<PathBuf>,
+    /// Configurable limits.
+    pub limits: Limits,
+}
+
+/// Destination of the access log (JSON lines).
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum AccessLog {
+    /// Disabled.
+    #[default]
+    Off,
+    /// To standard output.
+    Stdout,
+    /// Appended to a file.
+    File(PathBuf),
+}
+
+/// Configurable limits. Defaults and fixed limits are in [`crate::limits`].
+#[derive(Debug, Clone)]
+pub struct Limits {
+    /// Longest time a request waits for its unit.
+    pub hold_max: Duration,
+    /// Requests that may wait for one unit.
+    pub held_per_unit_max: u64,
+    /// Client connections over all threads.
+    pub connections_max: usize,
+    /// In-flight requests per unit and thread.
+    pub in_flight_per_unit_max: u64,
+    /// Bytes of a request's body.
+    pub body_bytes_max: u64,
+    /// Bytes of request bodies buffered for retries, across all threads.
+    pub buffered_bytes_max: usize,
+    /// Timeout for reading the request line and headers.
+    pub header_read_max: Duration,
+    /// Timeout for reading a buffered body.
+    pub body_read_max: Duration,
+    /// Maximum time without progress on a streamed body.
+    pub stall_max: Duration,
+    /// Idle timeout of client connections.
+    pub idle_max: Duration,
+    /// Upstream connect timeout.
+    pub connect_max: Duration,
+    /// Timeout for the first response byte.
+    pub first_byte_max: Duration,
+}
+
+impl Default for Limits {
+    fn default() -> Self {
+        Self {
+            hold_max: limits::HOLD_MAX,
+            held_per_unit_max: limits::HELD_PER_UNIT_MAX,
+            connections_max: limits::CONNECTIONS_MAX,
+            in_flight_per_unit_max: limits::IN_FLIGHT_PER_UNIT_MAX,
+            body_bytes_max: limits::BODY_BYTES_MAX,
+            buffered_bytes_max: limits::BUFFERED_BYTES_MAX,
+            header_read_max: limits::HEADER_READ_MAX,
+            body_read_max: limits::BODY_READ_MAX,
+            stall_max: limits::STALL_MAX,
+            idle_max: limits::IDLE_MAX,
+            connect_max: limits::CONNECT_MAX,
+            first_byte_max: limits::FIRST_BYTE_MAX,
+        }
+    }
+}
+
+impl Options {
+    /// Default options: ephemeral loopback ports, one thread, no control server and no access log.
+    pub fn new(dc: DcId, identity: Identity, cache: PathBuf) -> Self {
+        let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
+        Self {
+            dc,
+            identity,
+            control: Vec::new(),
+            listen: any,
+            certificates: Vec::new(),
+            mesh: any,
+            admin: any,
+            threads: 1,
+            cache,
+            access_log: AccessLog::Off,
+            response_journal: None,
+            limits: Limits::default(),
+        }
+    }
+}

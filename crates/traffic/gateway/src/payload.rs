@@ -1,0 +1,180 @@
+//! Request bodies: buffered within a memory budget so that they can be retried, or streamed.
+
+use std::cell::Cell;
+use std::error::Error as _;
+use std::io;
+use std::pin::Pin;
+use std::rc::Rc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use http_body_util::BodyExt;
+use hyper::body::{Body as _, Incoming};
+
+use crate::limits::REPLAY_BODY_BYTES_MAX;
+
+/// A request body to be forwarded.
+pub(crate) enum Payload {
+    None,
+    /// Fully buffered, so the request can be retried.
+    Buffered {
+        bytes: Bytes,
+        _reservation: Reservation,
+    },
+    /// Streamed; can be sent only once.
+    Stream(PayloadStream),
+}
+
+/// A streaming request body.
+pub(crate) struct PayloadStream {
+    first: Option<Bytes>,
+    rest: Incoming,
+    /// The client's `Content-Length`.
+    pub(crate) length: Option<u64>,
+    bytes: u64,
+    bytes_max: u64,
+    /// Set on the first read, after which the request cannot be retried.
+    pub(crate) started: bool,
+}
+
+/// Failure to read a request body.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum PayloadError {
+    #[error("the body is larger than the limit")]
+    TooLarge,
+    #[error("the body did not arrive in time")]
+    TimedOut,
+    #[error("the body is truncated")]
+    Truncated,
+    #[error("the body is malformed")]
+    Malformed,
+}
+
+impl PayloadError {
+    /// Distinguishes malformed bodies from truncated ones, which a client may retry.
+    fn classify(error: &hyper::Error) -> Self {
+        let cause = error.source().and_then(|cause| cause.downcast_ref::<io::Error>());
+        match cause.map(io::Error::kind) {
+            Some(io::ErrorKind::InvalidInput | io::ErrorKind::InvalidData) => Self::Malformed,
+            _ => Self::Truncated,
+        }
+    }
+}
+
+/// Per-thread memory budget for buffered request bodies.
+#[derive(Debug, Clone)]
+pub(crate) struct BufferBudget(Rc<Cell<usize>>);
+
+impl BufferBudget {
+    pub(crate) fn new(bytes: usize) -> Self {
+        Self(Rc::new(Cell::new(bytes)))
+    }
+
+    fn reserve(&self, bytes: usize) -> Option<Reservation> {
+        let remaining = self.0.get().checked_sub(bytes)?;
+        self.0.set(remaining);
+        Some(Reservation { budget: self.0.clone(), bytes })
+    }
+}
+
+/// Reserved bytes, returned to the budget on drop.
+pub(crate) struct Reservation {
+    budget: Rc<Cell<usize>>,
+    bytes: usize,
+}
+
+impl Drop for Reservation {
+    fn drop(&mut self) {
+        self.budget.set(self.budget.get() + self.bytes);
+    }
+}
+
+impl Payload {
+    /// Buffers the body if it is small and the budget allows; otherwise streams it.
+    pub(crate) async fn read(
+        mut body: Incoming,
+        budget: &BufferBudget,
+        bytes_max: u64,
+        read_max: Duration,
+    ) -> Result<Self, PayloadError> {
+        if body.is_end_stream() {
+            return Ok(Self::None);
+        }
+        let length = body.size_hint().exact();
+        if length.is_some_and(|length| length > bytes_max) {
+            return Err(PayloadError::TooLarge);
+        }
+        let requested = length.map_or(REPLAY_BODY_BYTES_MAX, |n| usize::try_from(n).unwrap_or(usize::MAX));
+        let reservation = if requested > REPLAY_BODY_BYTES_MAX { None } else { budget.reserve(requested) };
+        let stream = |first, rest| {
+            Self::Stream(PayloadStream { first, rest, length, bytes: 0, bytes_max, started: false })
+        };
+        let Some(reservation) = reservation else { return Ok(stream(None, body)) };
+        let read =
+            tokio::time::timeout(read_max, buffer(&mut body)).await.map_err(|_| PayloadError::TimedOut)??;
+        Ok(match read {
+            Read::Complete(bytes) => Self::Buffered { bytes, _reservation: reservation },
+            Read::Partial(bytes) => stream(Some(bytes), body),
+        })
+    }
+
+    /// Whether the body can still be sent from its first byte.
+    pub(crate) fn is_replayable(&self) -> bool {
+        match self {
+            Self::None | Self::Buffered { .. } => true,
+            Self::Stream(stream) => !stream.started,
+        }
+    }
+}
+
+enum Read {
+    Complete(Bytes),
+    Partial(Bytes),
+}
+
+/// Reads until the end of the body or the buffering limit.
+async fn buffer(body: &mut Incoming) -> Result<Read, PayloadError> {
+    let mut first = Bytes::new();
+    let mut more = BytesMut::new();
+    while let Some(frame) = body.frame().await {
+        // Trailers are dropped because servers interpret them inconsistently.
+        let Ok(data) = frame.map_err(|error| PayloadError::classify(&error))?.into_data() else { continue };
+        if first.is_empty() && more.is_empty() {
+            first = data;
+        } else {
+            if more.is_empty() {
+                more.extend_from_slice(&first);
+            }
+            more.extend_from_slice(&data);
+        }
+        if first.len().max(more.len()) > REPLAY_BODY_BYTES_MAX {
+            return Ok(Read::Partial(if more.is_empty() { first } else { more.freeze() }));
+        }
+    }
+    Ok(Read::Complete(if more.is_empty() { first } else { more.freeze() }))
+}
+
+impl PayloadStream {
+    /// Returns the next chunk, or `None` at the end.
+    pub(crate) fn poll_data(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<Bytes>, PayloadError>> {
+        self.started = true;
+        let data = match self.first.take() {
+            Some(first) => Some(first),
+            None => loop {
+                match ready!(Pin::new(&mut self.rest).poll_frame(cx)) {
+                    None => break None,
+                    Some(Err(error)) => return Poll::Ready(Err(PayloadError::classify(&error))),
+                    Some(Ok(frame)) => match frame.into_data() {
+                        Ok(data) if data.is_empty() => {}
+                        Ok(data) => break Some(data),
+                        Err(_trailers) => {}
+                    },
+                }
+            },
+        };
+        self.bytes += data.as_ref().map_or(0, |data| data.len() as u64);
+        let result = if self.bytes > self.bytes_max { Err(PayloadError::TooLarge) } else { Ok(data) };
+        Poll::Ready(result)
+    }
+}

@@ -1,0 +1,189 @@
+//! Request handler: validates, routes, forwards, and records metrics and logs.
+
+use std::convert::Infallible;
+use std::rc::Rc;
+use std::time::{Duration, Instant, SystemTime};
+
+use dujiang_api::protocol::{HEADER_IDEMPOTENCY_KEY, HEADER_KEY_SCOPE, HEADER_WRITTEN, scoped_key};
+use dujiang_api::{Code, Problem};
+use dujiang_routing::Target;
+use http::header::{self, HeaderValue};
+use http::{Request, Response, StatusCode, request};
+use hyper::body::{Body as _, Incoming};
+
+use crate::access_log::Entry;
+use crate::boundary::is_internal_path;
+use crate::context::{RequestContext, RequestStats, Route, UpstreamRequest};
+use crate::downstream::ClientState;
+use crate::forward::AttemptResult;
+use crate::limits::SLOW;
+use crate::payload::Payload;
+use crate::response_body::{ResponseBody, problem_response};
+use crate::response_journal::JournalEntry;
+use crate::sanitize::{Origin, ValidRequest};
+use crate::trace::{self, TraceContext};
+use crate::worker::Worker;
+use crate::{cutover, problem};
+
+/// Initial buffer capacity for the upstream request head.
+const HEAD_BYTES_TYPICAL: usize = 640;
+
+/// Serves one request of a client or of another gateway.
+pub(crate) async fn serve(
+    worker: Rc<Worker>,
+    client: Rc<ClientState>,
+    request: Request<Incoming>,
+) -> Result<Response<ResponseBody>, Infallible> {
+    client.on_request();
+    let started = Instant::now();
+    let (parts, body) = request.into_parts();
+    let trace = TraceContext::from_header(
+        trace::traceparent(&parts.headers),
+        || worker.random(),
+        || worker.may_sample(started),
+    );
+    let mut context = RequestContext {
+        worker: &worker,
+        client: &client,
+        started,
+        trace,
+        route: None,
+        stats: RequestStats::default(),
+    };
+    let mut response = match ValidRequest::new(&parts) {
+        Ok(sanitized) => context.handle(&sanitized, body).await,
+        Err(rejection) => context.reject_unread(&problem::from_rejection(rejection), &body),
+    };
+    client.on_response();
+    if worker.is_stopping() {
+        response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    }
+    if !client.is_gateway() {
+        context.stats.written = response.headers_mut().remove(HEADER_WRITTEN);
+        context.stats.key_scope = response.headers_mut().remove(HEADER_KEY_SCOPE);
+    }
+    context.record(&parts, response.status());
+    Ok(response)
+}
+
+impl RequestContext<'_> {
+    async fn handle(&mut self, request: &ValidRequest<'_>, body: Incoming) -> Response<ResponseBody> {
+        if let Err(problem) = self.route(request) {
+            return self.reject_unread(&problem, &body);
+        }
+        if self.client.is_external && is_internal_path(request.parts.uri.path()) {
+            let problem = Problem::new(Code::RouteUnknown, "This path is not served on the client port.");
+            return self.reject_unread(&problem, &body);
+        }
+        let limits = &self.worker.limits;
+        let payload =
+            Payload::read(body, &self.worker.budget, limits.body_bytes_max, limits.body_read_max).await;
+        let payload = match payload {
+            Ok(payload) => payload,
+            Err(error) => return self.bad_payload(error),
+        };
+        let mut outgoing = self.outgoing(request, payload);
+        match self.attempt(&mut outgoing).await {
+            AttemptResult::Response(response) => response,
+            // Boxed to keep this large, rarely used future out of the fast path.
+            failed => Box::pin(self.retry(outgoing, failed)).await,
+        }
+    }
+
+    fn outgoing<'m>(&self, request: &'m ValidRequest<'m>, payload: Payload) -> UpstreamRequest<'m> {
+        let origin = if self.client.is_gateway() {
+            Origin::Gateway
+        } else {
+            Origin::Client {
+                address: self.client.peer.ip().to_string(),
+                is_external: self.client.is_external,
+            }
+        };
+        let mut head = Vec::with_capacity(HEAD_BYTES_TYPICAL);
+        request.write(&mut head, &origin, &self.trace);
+        UpstreamRequest { request, head_len: head.len(), head, payload, unknown: false }
+    }
+
+    /// Rejects a request whose body has not been read.
+    fn reject_unread(&self, problem: &Problem, body: &Incoming) -> Response<ResponseBody> {
+        if !body.is_end_stream() {
+            self.client.linger();
+        }
+        problem_response(problem)
+    }
+
+    /// Updates metrics, journal and access log for a completed request.
+    fn record(&self, request: &request::Parts, status: StatusCode) {
+        let duration = self.started.elapsed();
+        let unit = self.route.as_ref().and_then(Route::unit);
+        let shard = unit.map_or(&self.worker.counts.unrouted, |unit| &unit.shard);
+        shard.record_response(status.as_u16(), duration);
+        // Mesh requests are counted by the first gateway.
+        if !self.client.is_gateway()
+            && let Some(Route { view, target: Target::Unit(unit) }) = &self.route
+        {
+            let epoch = view.compiled.units[*unit].epoch;
+            shard.record_client_response(status.as_u16());
+            shard.cutover.record_response(epoch, status.as_u16(), self.stats.held, cutover::wall_us);
+        }
+        self.journal(request, status);
+        let Some(log) = &self.worker.log else { return };
+        if self.is_routine(status, duration) && !self.worker.may_log(self.started + duration) {
+            self.worker.counts.log_suppressed.add(1);
+            self.worker.suppressed.update(|count| count + 1);
+            return;
+        }
+        let unit = self.route.as_ref().and_then(|route| match route.target {
+            Target::Unit(unit) => route.view.compiled.units.get(unit),
+            Target::Application(_) => None,
+        });
+        let entry = Entry {
+            client: self.client.peer,
+            mesh: self.client.is_gateway(),
+            method: request.method.clone(),
+            path: request.uri.path().to_owned(),
+            status: status.as_u16(),
+            duration,
+            held: self.stats.held,
+            attempts: self.stats.attempts,
+            unit: unit.map(|unit| (unit.unit.clone(), unit.epoch)),
+            upstream: self.stats.upstream,
+            trace: self.trace.clone(),
+            suppressed: self.worker.suppressed.take(),
+        };
+        if !log.write(entry) {
+            self.worker.counts.log_dropped.add(1);
+        }
+    }
+
+    /// Whether the request succeeded quickly on its first attempt and is not sampled.
+    fn is_routine(&self, status: StatusCode, duration: Duration) -> bool {
+        let is_fast = self.stats.attempts <= 1 && self.stats.held.is_zero() && duration < SLOW;
+        status.is_success() && is_fast && self.trace.span().is_none()
+    }
+
+    /// Journals the response to an idempotent write. Mesh requests are journaled by the first gateway.
+    fn journal(&self, request: &request::Parts, status: StatusCode) {
+        let Some(journal) = self.worker.journal.as_ref().filter(|_| !self.client.is_gateway()) else {
+            return;
+        };
+        let Some(Route { view, target: Target::Unit(unit) }) = &self.route else { return };
+        if request.method.is_safe() {
+            return;
+        }
+        let key = request.headers.get(HEADER_IDEMPOTENCY_KEY).and_then(|key| key.to_str().ok());
+        let (Some(key), Some(unit)) = (key, view.compiled.units.get(*unit)) else { return };
+        let scope = self.stats.key_scope.as_ref().and_then(|scope| scope.to_str().ok());
+        let entry = JournalEntry {
+            at: SystemTime::now(),
+            unit: unit.unit.clone(),
+            epoch: unit.epoch,
+            key: scope.map_or_else(|| key.to_owned(), |scope| scoped_key(scope, key)),
+            status: status.as_u16(),
+            written: self.stats.written.as_ref().and_then(|ids| ids.to_str().ok()).map(str::to_owned),
+        };
+        if !journal.write(entry) {
+            self.worker.counts.journal_dropped.add(1);
+        }
+    }
+}

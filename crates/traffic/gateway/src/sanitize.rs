@@ -1,0 +1,191 @@
+//! Request validation and header sanitization against request smuggling.
+//!
+//! hyper rejects folded lines, whitespace before a colon and conflicting lengths. This module rejects the
+//! remaining ambiguities and re-serializes the request, so the client's framing never reaches an instance.
+
+use dujiang_api::Code;
+use dujiang_api::protocol::{HEADER_EPOCH, HEADER_HOP, HEADER_IDEMPOTENCY_KEY, HEADER_UNIT};
+use dujiang_routing::{HeaderText, Rejection};
+use http::header::{self, HeaderMap, HeaderName};
+use http::{Method, Version, request};
+
+use crate::boundary::is_proxy_header;
+use crate::trace::{TRACEPARENT, TraceContext};
+
+/// Whether the header is hop-by-hop (RFC 9110, section 7.6.1).
+pub(crate) fn is_hop_by_hop(name: &HeaderName) -> bool {
+    matches!(
+        *name,
+        header::CONNECTION
+            | header::TE
+            | header::TRAILER
+            | header::TRANSFER_ENCODING
+            | header::UPGRADE
+            | header::PROXY_AUTHENTICATE
+            | header::PROXY_AUTHORIZATION
+    ) || matches!(name.as_str(), "keep-alive" | "proxy-connection")
+}
+
+/// Header names listed in a `Connection` value, except `Host` and the framing headers.
+pub(crate) fn nominated(value: &[u8]) -> impl Iterator<Item = HeaderName> + '_ {
+    value
+        .split(|b| *b == b',')
+        .map(<[u8]>::trim_ascii)
+        .filter(|token| !token.eq_ignore_ascii_case(b"close") && !token.eq_ignore_ascii_case(b"keep-alive"))
+        .filter_map(|token| HeaderName::from_bytes(token).ok())
+        .filter(|name| !matches!(*name, header::HOST | header::CONTENT_LENGTH | header::TRANSFER_ENCODING))
+}
+
+fn invalid<T>(detail: &'static str) -> Result<T, Rejection> {
+    Err(Rejection { code: Code::RequestInvalid, detail })
+}
+
+/// A request that passed validation.
+pub(crate) struct ValidRequest<'r> {
+    pub(crate) parts: &'r request::Parts,
+    /// Path and query, always starting with `/`.
+    pub(crate) path: &'r str,
+    /// Headers listed in `Connection`; usually none.
+    nominated: Vec<HeaderName>,
+}
+
+impl<'r> ValidRequest<'r> {
+    /// Rejects requests that servers could interpret differently.
+    pub(crate) fn new(parts: &'r request::Parts) -> Result<Self, Rejection> {
+        if matches!(parts.method, Method::CONNECT | Method::TRACE) {
+            return Err(Rejection {
+                code: Code::MethodNotAllowed,
+                detail: "CONNECT and TRACE are not served.",
+            });
+        }
+        let path = match parts.uri.path_and_query() {
+            Some(path) if path.as_str().starts_with('/') => path.as_str(),
+            _ => return invalid("The request target must be a path."),
+        };
+        check_host(parts)?;
+        check_coding(&parts.headers)?;
+        let lines = parts.headers.get_all(header::CONNECTION).into_iter();
+        let nominated = lines.flat_map(|line| nominated(line.as_bytes())).collect();
+        Ok(Self { parts, path, nominated })
+    }
+
+    /// A header as the instance will see it.
+    pub(crate) fn header(&self, name: &str) -> HeaderText<'r> {
+        let mut values = self.parts.headers.get_all(name).into_iter();
+        match (values.next(), values.next()) {
+            (Some(_), _) if self.nominated.iter().any(|n| n.as_str() == name) => HeaderText::Absent,
+            (None, _) => HeaderText::Absent,
+            (Some(value), None) => HeaderText::One(value.as_bytes()),
+            (Some(_), Some(_)) => HeaderText::Many,
+        }
+    }
+
+    /// Whether the request is safe to resend after possible execution: it is a read or has an idempotency
+    /// key.
+    pub(crate) fn is_retryable(&self) -> bool {
+        self.is_read()
+            || matches!(self.header(HEADER_IDEMPOTENCY_KEY), HeaderText::One(key) if !key.is_empty())
+    }
+
+    pub(crate) fn is_read(&self) -> bool {
+        matches!(self.parts.method, Method::GET | Method::HEAD | Method::OPTIONS)
+    }
+
+    /// Writes the request line and end-to-end headers. Each attempt appends unit, epoch, hop, length and the
+    /// empty line.
+    pub(crate) fn write(&self, out: &mut Vec<u8>, origin: &Origin, trace: &TraceContext) {
+        let headers = &self.parts.headers;
+        out.extend_from_slice(self.parts.method.as_str().as_bytes());
+        out.push(b' ');
+        out.extend_from_slice(self.path.as_bytes());
+        out.extend_from_slice(b" HTTP/1.1\r\n");
+        let mut host = false;
+        for (name, value) in headers {
+            if self.drops(name, origin, trace) {
+                continue;
+            }
+            host |= *name == header::HOST;
+            line(out, name.as_str().as_bytes(), value.as_bytes());
+        }
+        if !host {
+            // HTTP/1.0 may omit Host, but the upstream request is HTTP/1.1.
+            let authority = self.parts.uri.authority().map_or("", http::uri::Authority::as_str);
+            line(out, b"host", authority.as_bytes());
+        }
+        line(out, TRACEPARENT.as_bytes(), trace.header());
+        if let Origin::Client { address, .. } = origin {
+            line(out, b"x-forwarded-for", address.as_bytes());
+        }
+    }
+
+    fn drops(&self, name: &HeaderName, origin: &Origin, trace: &TraceContext) -> bool {
+        if *name == header::CONTENT_LENGTH || *name == header::EXPECT || is_hop_by_hop(name) {
+            return true;
+        }
+        let text = name.as_str();
+        let reserved = matches!(text, HEADER_UNIT | HEADER_EPOCH | HEADER_HOP | TRACEPARENT)
+            || text == "tracestate" && !trace.is_remote
+            || matches!(origin, Origin::Client { .. }) && is_proxy_header(text)
+            || matches!(origin, Origin::Client { is_external: true, .. }) && text.starts_with("dujiang-");
+        reserved || self.nominated.contains(name)
+    }
+}
+
+/// Where a request comes from.
+pub(crate) enum Origin {
+    /// A client or an application. Its proxy headers are dropped, and `X-Forwarded-For` is set to its address.
+    Client {
+        /// The peer's IP address.
+        address: String,
+        /// True on the client port, where all `dujiang-` headers are dropped as well.
+        is_external: bool,
+    },
+    /// Another gateway, which has already set `X-Forwarded-For`.
+    Gateway,
+}
+
+fn line(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
+    out.extend_from_slice(name);
+    out.extend_from_slice(b": ");
+    out.extend_from_slice(value);
+    out.extend_from_slice(b"\r\n");
+}
+
+/// Requires exactly one valid Host header, matching an absolute request target.
+fn check_host(parts: &request::Parts) -> Result<(), Rejection> {
+    let mut hosts = parts.headers.get_all(header::HOST).into_iter();
+    let host = match (hosts.next(), hosts.next()) {
+        (Some(host), None) => host.as_bytes(),
+        (None, _) if parts.version == Version::HTTP_10 => return Ok(()),
+        (None, _) => return invalid("The Host header is missing."),
+        (Some(_), Some(_)) => return invalid("The Host header occurs more than once."),
+    };
+    let valid = |b: &u8| b.is_ascii_alphanumeric() || b"-._~:[]%!$&'()*+,;=".contains(b);
+    if !host.iter().all(valid) {
+        return invalid("The Host header is not a host with an optional port.");
+    }
+    match parts.uri.authority() {
+        Some(authority) if !authority.as_str().as_bytes().eq_ignore_ascii_case(host) => {
+            invalid("The host in the request target does not match the Host header.")
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Allows only a single `chunked` coding; re-framing the body would lose any other.
+fn check_coding(headers: &HeaderMap) -> Result<(), Rejection> {
+    let mut codings = headers.get_all(header::TRANSFER_ENCODING).into_iter();
+    match (codings.next(), codings.next()) {
+        (None, _) => Ok(()),
+        (Some(coding), None) if coding.as_bytes().eq_ignore_ascii_case(b"chunked") => {
+            if headers.contains_key(header::CONTENT_LENGTH) {
+                return invalid("Content-Length and Transfer-Encoding contradict each other.");
+            }
+            Ok(())
+        }
+        _ => invalid("Transfer-Encoding can only be \"chunked\"."),
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,297 @@
+//! Request statistics, sharded by thread and unit. Each shard has a single writer and needs no locked
+//! instructions; reports and metrics sum the shards.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use dujiang_api::report::RequestTotals;
+use dujiang_api::{Revision, UnitId};
+use dujiang_service::lock;
+use tokio::sync::watch;
+
+use crate::counter::{Counter, micros};
+use crate::cutover::CutoverCounters;
+
+/// Upper bounds of the latency buckets in seconds.
+pub(crate) const LATENCY_BOUNDS: [f64; 16] = [
+    0.000_25,
+    0.000_5,
+    0.001,
+    0.002_5,
+    0.005,
+    0.01,
+    0.025,
+    0.05,
+    0.1,
+    0.25,
+    0.5,
+    1.0,
+    2.5,
+    5.0,
+    10.0,
+    f64::INFINITY,
+];
+
+/// Latency histogram.
+#[derive(Debug, Default)]
+pub(crate) struct Histogram {
+    pub(crate) buckets: [Counter; LATENCY_BOUNDS.len()],
+    pub(crate) sum_us: Counter,
+}
+
+impl Histogram {
+    pub(crate) fn add(&self, duration: Duration) {
+        let seconds = duration.as_secs_f64();
+        let bucket = LATENCY_BOUNDS.iter().position(|bound| seconds <= *bound).unwrap_or_default();
+        self.buckets[bucket].add(1);
+        self.sum_us.add(micros(duration));
+    }
+}
+
+/// One thread's counters for one unit, or for requests without a unit.
+#[derive(Debug, Default)]
+pub(crate) struct Shard {
+    pub(crate) in_flight: Counter,
+    /// Whether this thread's routing table has the unit on hold.
+    pub(crate) holding: AtomicBool,
+    /// Responses by status class (1xx to 5xx), including mesh requests.
+    pub(crate) responses: [Counter; 5],
+    /// Responses to direct clients, and the 5xx responses among them.
+    pub(crate) client_responses: Counter,
+    pub(crate) client_errors: Counter,
+    pub(crate) latency: Histogram,
+    pub(crate) holds: Histogram,
+    pub(crate) hold_longest_us: Counter,
+    pub(crate) retries: Counter,
+    pub(crate) cutover: CutoverCounters,
+}
+
+impl Shard {
+    pub(crate) fn record_response(&self, status: u16, after: Duration) {
+        let class = usize::from(status / 100).clamp(1, 5) - 1;
+        self.responses[class].add(1);
+        self.latency.add(after);
+    }
+
+    /// Records a response to a direct client, as opposed to another gateway.
+    pub(crate) fn record_client_response(&self, status: u16) {
+        self.client_responses.add(1);
+        self.client_errors.add(u64::from(status >= 500));
+    }
+
+    pub(crate) fn record_hold(&self, duration: Duration) {
+        self.holds.add(duration);
+        self.hold_longest_us.set(self.hold_longest_us.get().max(micros(duration)));
+    }
+}
+
+/// Counts a request as in flight until dropped.
+pub(crate) struct InFlight {
+    shard: Arc<Shard>,
+    drained: Arc<ReportTrigger>,
+}
+
+impl InFlight {
+    pub(crate) fn new(shard: &Arc<Shard>, drained: &Arc<ReportTrigger>) -> Self {
+        shard.in_flight.add(1);
+        Self { shard: shard.clone(), drained: drained.clone() }
+    }
+}
+
+impl Drop for InFlight {
+    fn drop(&mut self) {
+        self.shard.in_flight.sub(1);
+        if self.shard.in_flight.get() == 0 && self.shard.holding.load(Ordering::Relaxed) {
+            self.drained.send_replace(());
+        }
+    }
+}
+
+/// Number of held requests of one unit, across all threads.
+#[derive(Debug, Default)]
+pub(crate) struct HoldQueue(AtomicU64);
+
+impl HoldQueue {
+    pub(crate) fn get(&self) -> u64 {
+        self.0.load(Ordering::Relaxed)
+    }
+
+    /// Acquires a permit unless `max` requests are already held.
+    pub(crate) fn enter(self: &Arc<Self>, max: u64) -> Option<HoldPermit> {
+        let enter = |now| (now < max).then_some(now + 1);
+        self.0.fetch_update(Ordering::Relaxed, Ordering::Relaxed, enter).ok()?;
+        Some(HoldPermit(self.clone()))
+    }
+}
+
+/// A slot in the hold queue, released on drop.
+#[derive(Debug)]
+pub(crate) struct HoldPermit(Arc<HoldQueue>);
+
+impl Drop for HoldPermit {
+    fn drop(&mut self) {
+        self.0.0.fetch_sub(1, Ordering::Relaxed);
+    }
+}
+
+/// One unit's counts.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct UnitCounts {
+    pub(crate) waiting: Arc<HoldQueue>,
+    /// By thread.
+    pub(crate) shards: Vec<Arc<Shard>>,
+}
+
+/// Per-thread counters that are not specific to a unit.
+#[derive(Debug, Default)]
+pub(crate) struct ThreadCounts {
+    /// Requests that belong to no unit.
+    pub(crate) unrouted: Arc<Shard>,
+    pub(crate) connections: Counter,
+    pub(crate) connections_total: Counter,
+    /// Requests that were not HTTP.
+    pub(crate) malformed: Counter,
+    /// Connections to the client port that did not complete the TLS handshake.
+    pub(crate) handshakes_failed: Counter,
+    /// Connections closed by a timeout.
+    pub(crate) expired: Counter,
+    pub(crate) pool_idle: Counter,
+    pub(crate) upstream_opened: Counter,
+    pub(crate) upstream_reused: Counter,
+    pub(crate) log_suppressed: Counter,
+    pub(crate) log_dropped: Counter,
+    pub(crate) journal_dropped: Counter,
+    /// Routing table version in use; stored after all counter updates made under the previous version.
+    adopted: AtomicU64,
+}
+
+impl ThreadCounts {
+    /// Publishes the table version that this thread now uses.
+    pub(crate) fn adopt(&self, version: Revision) {
+        self.adopted.store(version.0, Ordering::Release);
+    }
+
+    /// The table version in use. Counter updates made before its adoption are visible to the caller.
+    pub(crate) fn adopted(&self) -> Revision {
+        Revision(self.adopted.load(Ordering::Acquire))
+    }
+}
+
+/// Triggers an immediate report to every control server.
+pub(crate) type ReportTrigger = watch::Sender<()>;
+
+/// Counters of all threads and units.
+#[derive(Debug)]
+pub(crate) struct Counts {
+    units: Mutex<BTreeMap<UnitId, UnitCounts>>,
+    pub(crate) threads: Vec<Arc<ThreadCounts>>,
+    /// Wakes the reporters: a held unit has drained, or a thread has a new table.
+    pub(crate) report_trigger: Arc<ReportTrigger>,
+}
+
+impl Counts {
+    pub(crate) fn new(threads: usize) -> Self {
+        let threads = (0..threads).map(|_| Arc::default()).collect();
+        Self { units: Mutex::default(), threads, report_trigger: Arc::default() }
+    }
+
+    /// Returns a unit's counters, creating them on first use.
+    pub(crate) fn unit(&self, unit: &UnitId) -> UnitCounts {
+        let mut units = lock(&self.units);
+        if let Some(counts) = units.get(unit) {
+            return counts.clone();
+        }
+        let shards = self.threads.iter().map(|_| Arc::default()).collect();
+        let counts = UnitCounts { waiting: Arc::default(), shards };
+        units.insert(unit.clone(), counts.clone());
+        counts
+    }
+
+    /// Counters of every unit seen since startup.
+    pub(crate) fn all(&self) -> BTreeMap<UnitId, UnitCounts> {
+        lock(&self.units).clone()
+    }
+
+    /// Oldest table version in use by any thread.
+    pub(crate) fn adopted_by_all(&self) -> Revision {
+        self.threads.iter().map(|thread| thread.adopted()).min().unwrap_or_default()
+    }
+}
+
+impl UnitCounts {
+    /// Response totals for direct clients, across all threads.
+    pub(crate) fn totals(&self) -> RequestTotals {
+        let sum = |field: fn(&Shard) -> &Counter| self.shards.iter().map(|shard| field(shard).get()).sum();
+        RequestTotals {
+            total: sum(|shard| &shard.client_responses),
+            failed: sum(|shard| &shard.client_errors),
+        }
+    }
+
+    /// In-flight requests across all threads.
+    pub(crate) fn in_flight(&self) -> u64 {
+        self.shards.iter().map(|shard| shard.in_flight.get()).sum()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_api::telemetry::Slo;
+
+    use super::*;
+
+    /// Latency SLOs are computed from histogram buckets.
+    #[test]
+    fn buckets_cover_slo_thresholds() {
+        for ms in Slo::THRESHOLDS_MS {
+            assert!(LATENCY_BOUNDS.contains(&(f64::from(ms) / 1e3)), "{ms}");
+        }
+    }
+
+    #[test]
+    fn bucket_bounds_are_inclusive() {
+        let durations = Histogram::default();
+        durations.add(Duration::from_micros(250));
+        durations.add(Duration::from_micros(251));
+        durations.add(Duration::from_secs(100));
+        let counts: Vec<_> = durations.buckets.iter().map(Counter::get).collect();
+        assert_eq!((counts[0], counts[1], counts[LATENCY_BOUNDS.len() - 1]), (1, 1, 1));
+        assert_eq!(durations.sum_us.get(), 100_000_501);
+    }
+
+    #[test]
+    fn totals_exclude_mesh_requests() {
+        let counts = Counts::new(2).unit(&UnitId::new("unit-1").unwrap());
+        for (shard, status) in [(0, 200), (1, 422), (1, 503)] {
+            counts.shards[shard].record_response(status, Duration::ZERO);
+            counts.shards[shard].record_client_response(status);
+        }
+        counts.shards[0].record_response(500, Duration::ZERO);
+        assert_eq!(counts.totals(), RequestTotals { total: 3, failed: 1 });
+    }
+
+    #[test]
+    fn hold_permits_are_bounded_and_released() {
+        let waiting = Arc::new(HoldQueue::default());
+        let one = waiting.enter(2);
+        let two = waiting.enter(2);
+        assert!(one.is_some() && two.is_some() && waiting.enter(2).is_none());
+        drop(one);
+        assert_eq!(waiting.get(), 1);
+        assert!(waiting.enter(2).is_some());
+    }
+
+    #[test]
+    fn drained_unit_triggers_report() {
+        let (shard, changes) = (Arc::new(Shard::default()), Arc::new(ReportTrigger::default()));
+        let (a, b) = (InFlight::new(&shard, &changes), InFlight::new(&shard, &changes));
+        shard.holding.store(true, Ordering::Relaxed);
+        let receiver = changes.subscribe();
+        drop(a);
+        assert!(!receiver.has_changed().unwrap());
+        drop(b);
+        assert!(receiver.has_changed().unwrap());
+    }
+}

@@ -1,0 +1,132 @@
+//! Spawns the gateway's threads and reports their exit.
+
+use std::io;
+use std::net::TcpListener;
+use std::sync::Arc;
+use std::sync::mpsc::Sender;
+use std::thread::JoinHandle;
+
+use dujiang_pki::{Acceptor, CertificateReloader, TlsListener};
+use dujiang_service::shutdown_signal;
+use tokio::runtime::{Builder, LocalOptions};
+use tokio::sync::watch;
+
+use crate::control_link::ControlLink;
+use crate::error::Error;
+use crate::metrics::Metrics;
+use crate::{accept, admin, affinity, dns, worker};
+
+/// A reason to shut down.
+pub(crate) enum Event {
+    Signal(io::Result<()>),
+    /// The named thread returned or panicked.
+    ThreadExited(String),
+}
+
+/// Reports the thread's exit on drop, including after a panic.
+struct ExitGuard {
+    name: String,
+    events: Sender<Event>,
+}
+
+impl Drop for ExitGuard {
+    fn drop(&mut self) {
+        // The receiver is gone after shutdown.
+        let _ = self.events.send(Event::ThreadExited(std::mem::take(&mut self.name)));
+    }
+}
+
+/// Spawns a thread that reports its exit.
+pub(crate) fn spawn(
+    name: &str,
+    events: &Sender<Event>,
+    work: impl FnOnce() + Send + 'static,
+) -> Result<JoinHandle<()>, Error> {
+    let guard = ExitGuard { name: name.to_owned(), events: events.clone() };
+    let builder = std::thread::Builder::new().name(name.to_owned());
+    let started = builder.spawn(move || {
+        let _guard = guard;
+        work();
+    });
+    started.map_err(|source| Error::Thread { name: name.to_owned(), source })
+}
+
+/// Spawns a worker with its client and mesh listeners.
+pub(crate) fn worker(
+    config: worker::WorkerConfig,
+    listeners: [TcpListener; 2],
+    events: &Sender<Event>,
+) -> Result<JoinHandle<()>, Error> {
+    let name = format!("gateway-{}", config.number);
+    let thread = name.clone();
+    spawn(&name, events, move || {
+        if let Some(core) = config.core {
+            affinity::pin_current_thread(core);
+        }
+        let runtime = Builder::new_current_thread().enable_all().build_local(LocalOptions::default());
+        if let Err(error) = runtime.and_then(|runtime| runtime.block_on(accept::run(config, listeners))) {
+            tracing::error!(thread, %error, "worker failed");
+        }
+    })
+}
+
+/// Spawns the thread for the control link, probes, certificate reloading and the admin listener.
+pub(crate) fn background(
+    link: Arc<ControlLink>,
+    (admin, acceptor): (TcpListener, Acceptor),
+    metrics: Arc<Metrics>,
+    certificates: CertificateReloader,
+    mut stopped: watch::Receiver<bool>,
+    events: &Sender<Event>,
+) -> Result<JoinHandle<()>, Error> {
+    let name = "gateway-link";
+    let failed = |source| Error::Thread { name: name.to_owned(), source };
+    let runtime = Builder::new_current_thread().enable_all().build().map_err(failed)?;
+    let admin = {
+        let _entered = runtime.enter();
+        link.start_from_cache();
+        tokio::net::TcpListener::from_std(admin).map_err(failed)?
+    };
+    spawn(name, events, move || {
+        runtime.block_on(async {
+            tokio::spawn(link.clone().watch());
+            for server in link.control.per_endpoint() {
+                tokio::spawn(link.clone().report(server));
+            }
+            tokio::spawn(certificates.run());
+            tokio::spawn(admin::serve(TlsListener::mutual(admin, acceptor), metrics));
+            let _ = stopped.wait_for(|stopped| *stopped).await; // a closed channel also means shutdown
+            drop(link); // workers exit when the link's table sender is dropped
+        });
+    })
+}
+
+/// Spawns the DNS thread, isolated from HTTP traffic.
+pub(crate) fn dns_server(
+    server: dns::Server,
+    mut stopped: watch::Receiver<bool>,
+    events: &Sender<Event>,
+) -> Result<JoinHandle<()>, Error> {
+    let name = "gateway-dns";
+    let failed = |source| Error::Thread { name: name.to_owned(), source };
+    let runtime = Builder::new_current_thread().enable_all().build().map_err(failed)?;
+    spawn(name, events, move || {
+        runtime.block_on(async {
+            tokio::select! {
+                () = dns::run(server) => {}
+                _ = stopped.wait_for(|stopped| *stopped) => {}
+            }
+            // Exit only at shutdown; an earlier exit would stop the gateway.
+            let _ = stopped.wait_for(|stopped| *stopped).await;
+        });
+    })
+}
+
+/// Blocks until SIGTERM or SIGINT.
+pub(crate) fn wait_for_signal() -> io::Result<()> {
+    let runtime = Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(async {
+        shutdown_signal()?.await;
+        Ok(())
+    })
+}

@@ -1,0 +1,268 @@
+//! Pooled HTTP/1.1 client for instances and other gateways.
+//!
+//! Safe retries require knowing whether any byte was sent, which HTTP client libraries do not expose.
+//! Responses are parsed with httparse.
+
+use std::cell::RefCell;
+use std::future::poll_fn;
+use std::io;
+use std::net::SocketAddr;
+use std::pin::{Pin, pin};
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::{Duration, Instant};
+
+use bytes::BytesMut;
+use dujiang_pki::{Connector, connect_uds};
+use http::Method;
+use tokio::io::{AsyncReadExt, AsyncWrite};
+use tokio::net::{TcpStream, UnixStream};
+use tokio_rustls::client::TlsStream;
+use tokio_util::either::Either;
+
+use crate::health::Health;
+use crate::limits::{POOL_FRESH_MAX, POOL_IDLE_MAX, POOL_IDLE_PER_TARGET_MAX, READ_BYTES, READ_BYTES_MIN};
+use crate::payload::{Payload, PayloadError, PayloadStream};
+use crate::response_head::{ResponseError, ResponseHead, take_head};
+
+/// An authenticated stream: Unix domain socket or mTLS.
+type Transport = Either<UnixStream, Box<TlsStream<TcpStream>>>;
+
+/// An instance or remote gateway, with this thread's connection pool.
+pub(crate) struct Upstream {
+    pub(crate) address: SocketAddr,
+    /// `None` for remote gateways, which are selected by the routing table alone.
+    pub(crate) health: Option<Arc<Health>>,
+    connector: Connector,
+    idle: RefCell<Vec<Idle>>,
+}
+
+struct Idle {
+    connection: Connection,
+    since: Instant,
+}
+
+impl Upstream {
+    pub(crate) fn new(address: SocketAddr, health: Option<Arc<Health>>, connector: Connector) -> Self {
+        Self { address, health, connector, idle: RefCell::default() }
+    }
+
+    /// Connects within the timeout. After an error, no request data has been sent.
+    pub(crate) async fn connect(&self, within: Duration) -> io::Result<Connection> {
+        let transport = tokio::time::timeout(within, self.open_transport()).await??;
+        Ok(Connection { transport, buffer: BytesMut::new(), reused: false })
+    }
+
+    async fn open_transport(&self) -> io::Result<Transport> {
+        // Only instances have a Unix domain socket.
+        if self.health.is_some()
+            && let Ok(stream) = connect_uds(self.address).await
+        {
+            return Ok(Either::Left(stream));
+        }
+        let stream = TcpStream::connect(self.address).await?;
+        stream.set_nodelay(true)?;
+        Ok(Either::Right(Box::new(self.connector.connect(self.address.ip(), stream).await?)))
+    }
+
+    /// Takes a pooled connection that appears open; with `fresh`, only a recently used one.
+    pub(crate) fn take_idle(&self, fresh: bool) -> Option<Connection> {
+        let mut idle = self.idle.borrow_mut();
+        while let Some(Idle { connection, since }) = idle.pop() {
+            if connection.is_quiet() && !(fresh && since.elapsed() > POOL_FRESH_MAX) {
+                return Some(connection);
+            }
+        }
+        None
+    }
+
+    /// Returns a connection to the pool. One with unread bytes is out of sync and is closed.
+    pub(crate) fn release(&self, mut connection: Connection) {
+        let mut idle = self.idle.borrow_mut();
+        if connection.buffer.is_empty() && idle.len() < POOL_IDLE_PER_TARGET_MAX {
+            connection.reused = true;
+            idle.push(Idle { connection, since: Instant::now() });
+        }
+    }
+
+    /// Closes expired idle connections and returns the remaining count.
+    pub(crate) fn expire_idle(&self, now: Instant) -> usize {
+        let mut idle = self.idle.borrow_mut();
+        idle.retain(|idle| now.saturating_duration_since(idle.since) < POOL_IDLE_MAX);
+        idle.len()
+    }
+
+    pub(crate) fn record_failure(&self) {
+        if let Some(health) = &self.health {
+            health.record_failure();
+        }
+    }
+
+    pub(crate) fn record_success(&self) {
+        if let Some(health) = &self.health {
+            health.record_success();
+        }
+    }
+}
+
+/// An upstream connection with its read buffer.
+pub(crate) struct Connection {
+    transport: Transport,
+    /// Received and not consumed.
+    pub(crate) buffer: BytesMut,
+    /// A reused connection may have been closed by the peer.
+    pub(crate) reused: bool,
+}
+
+impl Connection {
+    /// Whether the socket has neither EOF nor data. Upstreams send nothing unsolicited, not even TLS session
+    /// tickets, so a connection that yields a byte is discarded.
+    fn is_quiet(&self) -> bool {
+        let read = match &self.transport {
+            Either::Left(stream) => stream.try_read(&mut [0]),
+            Either::Right(stream) => stream.get_ref().0.try_read(&mut [0]),
+        };
+        matches!(read, Err(error) if error.kind() == io::ErrorKind::WouldBlock)
+    }
+
+    /// Reads into the buffer. Returns 0 at EOF.
+    pub(crate) fn poll_fill(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<usize>> {
+        if self.buffer.capacity() - self.buffer.len() < READ_BYTES_MIN {
+            self.buffer.reserve(READ_BYTES);
+        }
+        pin!(self.transport.read_buf(&mut self.buffer)).poll(cx)
+    }
+}
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum ExchangeError {
+    #[error("the connection failed")]
+    Io(#[source] io::Error),
+    #[error("the connection closed before the response")]
+    Closed,
+    #[error("the response is invalid")]
+    Response(#[source] ResponseError),
+    #[error("cannot read the request body")]
+    Payload(#[source] PayloadError),
+}
+
+/// Writes one request and reads the response head.
+pub(crate) struct Exchange<'a> {
+    connection: &'a mut Connection,
+    method: &'a Method,
+    /// Bytes to send next.
+    out: &'a mut Vec<u8>,
+    out_from: usize,
+    stream: Option<&'a mut PayloadStream>,
+    /// Bytes accepted by the transport. If non-zero, the upstream may have received the request.
+    pub(crate) sent: u64,
+    /// Total bytes sent and received, for stall detection.
+    pub(crate) progress: u64,
+    /// Whether the exchange is waiting for the client's body.
+    pub(crate) starved: bool,
+    all_sent: bool,
+    send_error: Option<io::Error>,
+}
+
+impl<'a> Exchange<'a> {
+    /// `out` contains the request head and any buffered body.
+    pub(crate) fn new(
+        connection: &'a mut Connection,
+        method: &'a Method,
+        out: &'a mut Vec<u8>,
+        payload: &'a mut Payload,
+    ) -> Self {
+        let stream = match payload {
+            Payload::Stream(stream) => Some(stream),
+            Payload::None | Payload::Buffered { .. } => None,
+        };
+        Self {
+            connection,
+            method,
+            out,
+            out_from: 0,
+            stream,
+            sent: 0,
+            progress: 0,
+            starved: false,
+            all_sent: false,
+            send_error: None,
+        }
+    }
+
+    /// Sends the request and returns the response head, and whether the request was fully sent. Cancel-safe.
+    pub(crate) async fn run(&mut self) -> Result<(ResponseHead, bool), ExchangeError> {
+        poll_fn(|cx| self.poll(cx)).await
+    }
+
+    fn poll(&mut self, cx: &mut Context<'_>) -> Poll<Result<(ResponseHead, bool), ExchangeError>> {
+        if !self.all_sent {
+            match self.poll_send(cx) {
+                Poll::Pending => {}
+                Poll::Ready(Ok(())) => self.all_sent = true,
+                Poll::Ready(Err(ExchangeError::Io(error))) if self.sent > 0 => {
+                    // The upstream may have responded early, e.g. with 413.
+                    self.all_sent = true;
+                    self.send_error = Some(error);
+                }
+                Poll::Ready(Err(broken)) => return Poll::Ready(Err(broken)),
+            }
+        }
+        loop {
+            if !self.connection.buffer.is_empty()
+                && let Some(head) =
+                    take_head(&mut self.connection.buffer, self.method).map_err(ExchangeError::Response)?
+            {
+                return Poll::Ready(Ok((head, self.all_sent && self.send_error.is_none())));
+            }
+            let closed = match ready!(self.connection.poll_fill(cx)) {
+                Ok(0) => ExchangeError::Closed,
+                Ok(read) => {
+                    self.progress += read as u64;
+                    continue;
+                }
+                Err(error) => ExchangeError::Io(error),
+            };
+            return Poll::Ready(Err(self.send_error.take().map_or(closed, ExchangeError::Io)));
+        }
+    }
+
+    fn poll_send(&mut self, cx: &mut Context<'_>) -> Poll<Result<(), ExchangeError>> {
+        loop {
+            while self.out_from < self.out.len() {
+                let transport = Pin::new(&mut self.connection.transport);
+                let written = ready!(transport.poll_write(cx, &self.out[self.out_from..]))
+                    .map_err(ExchangeError::Io)?;
+                if written == 0 {
+                    return Poll::Ready(Err(ExchangeError::Io(io::ErrorKind::WriteZero.into())));
+                }
+                self.out_from += written;
+                self.sent += written as u64;
+                self.progress += written as u64;
+            }
+            // TLS may still buffer the written bytes.
+            ready!(Pin::new(&mut self.connection.transport).poll_flush(cx)).map_err(ExchangeError::Io)?;
+            let Some(stream) = &mut self.stream else { return Poll::Ready(Ok(())) };
+            self.starved = true;
+            let data = ready!(stream.poll_data(cx)).map_err(ExchangeError::Payload)?;
+            self.starved = false;
+            let chunked = stream.length.is_none();
+            self.out.clear();
+            self.out_from = 0;
+            match data {
+                Some(data) if chunked => {
+                    self.out.extend_from_slice(format!("{:x}\r\n", data.len()).as_bytes());
+                    self.out.extend_from_slice(&data);
+                    self.out.extend_from_slice(b"\r\n");
+                }
+                Some(data) => self.out.extend_from_slice(&data),
+                None => {
+                    self.stream = None;
+                    if chunked {
+                        self.out.extend_from_slice(b"0\r\n\r\n");
+                    }
+                }
+            }
+        }
+    }
+}

@@ -1,0 +1,307 @@
+//! Per-thread worker state: routing table view, connection pools and client connections.
+
+use std::cell::{Cell, RefCell};
+use std::collections::HashMap;
+use std::net::SocketAddr;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Instant;
+
+use dujiang_api::protocol::{HEADER_EPOCH, HEADER_UNIT};
+use dujiang_api::rate_limit::RateLimiter;
+use dujiang_pki::{Acceptor, Connector, PublicAcceptor};
+use dujiang_routing::decision::CompiledTable;
+use dujiang_routing::{Destination, Rejection, Target};
+use tokio::sync::{Notify, watch};
+
+use crate::access_log::AccessLogQueue;
+use crate::cutover;
+use crate::downstream::{ClientState, Clock};
+use crate::health::HealthRegistry;
+use crate::limits::{DRAIN_MAX, ROUTINE_LOG_RATE, SAMPLE_RATE, TICK};
+use crate::options::Limits;
+use crate::payload::BufferBudget;
+use crate::response_journal::JournalQueue;
+use crate::sanitize::ValidRequest;
+use crate::stats::{Counts, HoldQueue, InFlight, Shard, ThreadCounts};
+use crate::upstream::Upstream;
+
+pub(crate) struct WorkerConfig {
+    pub(crate) number: usize,
+    /// The core to pin the thread to.
+    pub(crate) core: Option<usize>,
+    pub(crate) limits: Limits,
+    pub(crate) tls: TlsConfig,
+    pub(crate) threads: usize,
+    pub(crate) table: watch::Receiver<Option<Arc<CompiledTable>>>,
+    pub(crate) stop: watch::Receiver<bool>,
+    pub(crate) counts: Arc<Counts>,
+    pub(crate) health: Arc<HealthRegistry>,
+    pub(crate) log: Option<AccessLogQueue>,
+    pub(crate) journal: Option<JournalQueue>,
+}
+
+/// TLS acceptors and connectors.
+#[derive(Clone)]
+pub(crate) struct TlsConfig {
+    /// From clients; `None` if they are served without TLS.
+    pub(crate) clients: Option<PublicAcceptor>,
+    /// To instances.
+    pub(crate) instances: Connector,
+    /// To other gateways.
+    pub(crate) gateways: Connector,
+    /// From other gateways.
+    pub(crate) mesh: Acceptor,
+}
+
+/// A worker thread's state.
+pub(crate) struct Worker {
+    pub(crate) limits: Limits,
+    pub(crate) tls: TlsConfig,
+    pub(crate) budget: BufferBudget,
+    pub(crate) counts: Arc<ThreadCounts>,
+    pub(crate) log: Option<AccessLogQueue>,
+    log_limiter: RefCell<RateLimiter>,
+    sample_limiter: RefCell<RateLimiter>,
+    /// Origin of the rate limiters' time.
+    started: Instant,
+    /// Access log entries suppressed since the last one was written.
+    pub(crate) suppressed: Cell<u64>,
+    pub(crate) journal: Option<JournalQueue>,
+    /// Wakes held requests when the routing table changes.
+    pub(crate) changed: Notify,
+    view: RefCell<Option<Rc<View>>>,
+    number: usize,
+    connections_max: usize,
+    all_counts: Arc<Counts>,
+    health: Arc<HealthRegistry>,
+    targets: RefCell<HashMap<SocketAddr, Rc<Upstream>>>,
+    clients: RefCell<HashMap<u64, Rc<ClientState>>>,
+    next_client_id: Cell<u64>,
+    /// Wakes the accept loops when a connection closes.
+    connection_closed: Notify,
+    clock: Rc<Clock>,
+    stopping: Cell<bool>,
+    random: Cell<u64>,
+}
+
+/// The routing table joined with this thread's counters and pools.
+pub(crate) struct View {
+    pub(crate) compiled: Arc<CompiledTable>,
+    pub(crate) units: Vec<UnitView>,
+    pub(crate) applications: Vec<ApplicationView>,
+}
+
+pub(crate) struct UnitView {
+    pub(crate) shard: Arc<Shard>,
+    pub(crate) waiting: Arc<HoldQueue>,
+    /// Pre-rendered unit and epoch headers.
+    pub(crate) headers: Vec<u8>,
+    /// The home's gateway, if the home is remote.
+    pub(crate) mesh: Option<Rc<Upstream>>,
+}
+
+pub(crate) struct ApplicationView {
+    instances: Vec<Rc<Upstream>>,
+    next: Cell<usize>,
+}
+
+impl ApplicationView {
+    /// Iterates over all instances, rotating the starting point.
+    pub(crate) fn round_robin(&self) -> impl Iterator<Item = &Rc<Upstream>> {
+        let first = self.next.get();
+        self.next.set(first.wrapping_add(1));
+        let count = self.instances.len();
+        (0..count).map(move |step| &self.instances[first.wrapping_add(step) % count])
+    }
+}
+
+impl View {
+    pub(crate) fn target(&self, request: &ValidRequest<'_>) -> Result<Target, Rejection> {
+        self.compiled.target(request.path, |name| request.header(name))
+    }
+}
+
+impl Worker {
+    pub(crate) fn new(config: WorkerConfig) -> Rc<Self> {
+        let per_thread = |all: usize| all.div_ceil(config.threads);
+        let (high, low) = uuid::Uuid::new_v4().as_u64_pair();
+        let now = Instant::now();
+        Rc::new(Self {
+            budget: BufferBudget::new(per_thread(config.limits.buffered_bytes_max)),
+            connections_max: per_thread(config.limits.connections_max).max(1),
+            limits: config.limits,
+            tls: config.tls,
+            counts: config.counts.threads[config.number].clone(),
+            log: config.log,
+            log_limiter: RefCell::default(),
+            sample_limiter: RefCell::default(),
+            started: now,
+            suppressed: Cell::default(),
+            journal: config.journal,
+            changed: Notify::new(),
+            view: RefCell::default(),
+            number: config.number,
+            all_counts: config.counts,
+            health: config.health,
+            targets: RefCell::default(),
+            clients: RefCell::default(),
+            next_client_id: Cell::default(),
+            connection_closed: Notify::new(),
+            clock: Rc::new(Clock(Cell::new(now))),
+            stopping: Cell::default(),
+            random: Cell::new(high ^ low),
+        })
+    }
+
+    /// The current routing table.
+    pub(crate) fn view(&self) -> Option<Rc<View>> {
+        self.view.borrow().clone()
+    }
+
+    pub(crate) fn is_current(&self, view: &Rc<View>) -> bool {
+        self.view.borrow().as_ref().is_some_and(|current| Rc::ptr_eq(current, view))
+    }
+
+    pub(crate) fn is_stopping(&self) -> bool {
+        self.stopping.get()
+    }
+
+    /// Counts a request as in flight.
+    pub(crate) fn in_flight(&self, shard: &Arc<Shard>) -> InFlight {
+        InFlight::new(shard, &self.all_counts.report_trigger)
+    }
+
+    /// Whether the rate limit allows sampling a new trace.
+    pub(crate) fn may_sample(&self, now: Instant) -> bool {
+        self.sample_limiter.borrow_mut().try_acquire(SAMPLE_RATE, now - self.started)
+    }
+
+    /// Whether the rate limit allows logging a routine request.
+    pub(crate) fn may_log(&self, now: Instant) -> bool {
+        self.log_limiter.borrow_mut().try_acquire(ROUTINE_LOG_RATE, now - self.started)
+    }
+
+    /// Non-cryptographic random number (splitmix64) for trace IDs.
+    pub(crate) fn random(&self) -> u64 {
+        let state = self.random.get().wrapping_add(0x9e37_79b9_7f4a_7c15);
+        self.random.set(state);
+        let mixed = (state ^ (state >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        mixed ^ (mixed >> 31)
+    }
+
+    pub(crate) fn adopt(&self, compiled: Arc<CompiledTable>) {
+        let version = compiled.version;
+        let view = Rc::new(self.build_view(compiled));
+        // Drop the pools of removed upstreams, unless an in-flight request still uses them.
+        let in_use = |target: &Rc<Upstream>| Rc::strong_count(target) > 1;
+        self.view.replace(Some(view));
+        self.targets.borrow_mut().retain(|_, target| in_use(target));
+        self.counts.adopt(version);
+        self.changed.notify_waiters();
+        self.all_counts.report_trigger.send_replace(());
+    }
+
+    fn build_view(&self, compiled: Arc<CompiledTable>) -> View {
+        let units = compiled.units.iter().map(|unit| {
+            let counts = self.all_counts.unit(&unit.unit);
+            let shard = counts.shards[self.number].clone();
+            shard.holding.store(unit.destination == Destination::Hold, Ordering::Relaxed);
+            shard.cutover.record_route(unit.epoch, unit.destination != Destination::Hold, cutover::wall_us);
+            let mesh = match unit.destination {
+                Destination::Mesh { address, .. } => Some(self.upstream(address, false)),
+                Destination::Local | Destination::Hold => None,
+            };
+            let identity = format!("{HEADER_UNIT}: {}\r\n{HEADER_EPOCH}: {}\r\n", unit.unit, unit.epoch);
+            UnitView { shard, waiting: counts.waiting, headers: identity.into_bytes(), mesh }
+        });
+        let units = units.collect();
+        let applications = compiled.applications.iter().map(|application| ApplicationView {
+            instances: application.instances.iter().map(|address| self.upstream(*address, true)).collect(),
+            next: Cell::new(self.number),
+        });
+        let applications = applications.collect();
+        View { compiled, units, applications }
+    }
+
+    fn upstream(&self, address: SocketAddr, instance: bool) -> Rc<Upstream> {
+        let mut targets = self.targets.borrow_mut();
+        let connector = if instance { &self.tls.instances } else { &self.tls.gateways };
+        let health = || instance.then(|| self.health.get_or_insert(address));
+        let make = || Rc::new(Upstream::new(address, health(), connector.clone()));
+        targets.entry(address).or_insert_with(make).clone()
+    }
+
+    /// Tracks a new client connection until the guard is dropped.
+    pub(crate) fn register(
+        self: &Rc<Self>,
+        peer: SocketAddr,
+        is_mesh: bool,
+    ) -> (Rc<ClientState>, ConnectionGuard) {
+        let number = self.next_client_id.get();
+        self.next_client_id.set(number + 1);
+        let client = Rc::new(ClientState::new(peer, !is_mesh, &self.clock));
+        self.clients.borrow_mut().insert(number, client.clone());
+        self.counts.connections_total.add(1);
+        (client, ConnectionGuard { worker: self.clone(), number })
+    }
+
+    /// Enforces connection timeouts; called every tick.
+    pub(crate) fn sweep(&self) {
+        let now = Instant::now();
+        self.clock.0.set(now);
+        let clients = self.clients.borrow();
+        for client in clients.values() {
+            if client.expire(now, &self.limits) {
+                self.counts.expired.add(1);
+            }
+        }
+        self.counts.connections.set(clients.len() as u64);
+        let idle: usize = self.targets.borrow().values().map(|target| target.expire_idle(now)).sum();
+        self.counts.pool_idle.set(idle as u64);
+    }
+
+    /// Closes the connection that has been idle longest.
+    fn evict(&self) {
+        let clients = self.clients.borrow();
+        if let Some(client) = clients.values().filter(|c| c.is_idle()).min_by_key(|c| c.since()) {
+            client.close();
+        }
+    }
+
+    /// Waits until the thread is below its connection limit, evicting idle connections.
+    pub(crate) async fn wait_for_capacity(&self) {
+        while self.clients.borrow().len() >= self.connections_max {
+            self.evict();
+            // Check again periodically: a connection may become idle without closing.
+            let _ = tokio::time::timeout(TICK, self.connection_closed.notified()).await;
+        }
+    }
+
+    /// Waits up to `DRAIN_MAX` for in-flight requests.
+    pub(crate) async fn drain(&self) {
+        self.stopping.set(true);
+        let until = Instant::now() + DRAIN_MAX;
+        while !self.clients.borrow().is_empty() && Instant::now() < until {
+            for client in self.clients.borrow().values().filter(|client| client.is_idle()) {
+                client.close();
+            }
+            let _ = tokio::time::timeout(TICK, self.connection_closed.notified()).await;
+        }
+    }
+}
+
+/// Unregisters a client connection on drop.
+pub(crate) struct ConnectionGuard {
+    pub(crate) worker: Rc<Worker>,
+    number: u64,
+}
+
+impl Drop for ConnectionGuard {
+    fn drop(&mut self) {
+        self.worker.clients.borrow_mut().remove(&self.number);
+        self.worker.connection_closed.notify_waiters();
+    }
+}

@@ -1,0 +1,12 @@
+//! Gateway integration tests over real sockets, with scripted clients, instances and a control server.
+
+#![allow(clippy::unwrap_used, reason = "a test that cannot go on has failed")]
+
+mod client_port;
+mod hold;
+mod hostile_clients;
+mod http;
+mod mtls;
+mod retry;
+mod routing;
+mod support;

@@ -1,0 +1,76 @@
+//! The trait that an application implements to be served by the SDK.
+
+use axum::Router;
+use prometheus_client::registry::Registry;
+
+use crate::bearer::Claims;
+use crate::context::UnitContext;
+use crate::failure::Failure;
+use crate::message::{Message, MessageOutcome};
+use crate::migrate::Migration;
+use crate::transaction::Transaction;
+use crate::units::Unit;
+
+/// An application on the platform.
+pub trait Application: Send + Sync + 'static {
+    /// Application name, shown in logs and `pg_stat_activity`.
+    const NAME: &'static str;
+
+    /// Query that returns a row if the idempotency key `$1` is stored in the application's own tables, as a
+    /// [`crate::Batch`] may do. The default finds nothing.
+    const KEY_LOOKUP_SQL: &'static str = "SELECT WHERE $1::text IS NULL";
+
+    /// Whether [`Application::unit_routes`] require a bearer token. If so, requests carry [`crate::Authenticated`] instead of a
+    /// bare [`UnitContext`], and idempotency keys are scoped to the caller.
+    const REQUIRES_TOKEN: bool = true;
+
+    /// The name to which idempotency keys are scoped. It must differ between callers and be the same for all tokens of one.
+    fn caller(claims: &Claims) -> String {
+        claims.sub.clone()
+    }
+
+    /// Schema migrations in order.
+    fn migrations(&self) -> &'static [Migration];
+
+    /// Routes whose handlers access a unit through a [`crate::UnitContext`].
+    fn unit_routes(&self) -> Router;
+
+    /// Routes without a routing key. They always require a bearer token and get a [`crate::InstanceContext`].
+    fn instance_routes(&self) -> Router {
+        Router::new()
+    }
+
+    /// Its OpenAPI document, served at `/openapi.json`.
+    fn openapi(&self) -> utoipa::openapi::OpenApi;
+
+    /// Applies a message from another unit, or rejects it permanently with [`Failure::Rejected`]. May be
+    /// retried, but its effects commit exactly once.
+    fn receive(
+        &self,
+        tx: &Transaction,
+        unit: &Unit,
+        message: &Message,
+    ) -> impl Future<Output = Result<(), Failure>> + Send;
+
+    /// Completes or compensates a sent message once its outcome is known. Its effects commit exactly once.
+    /// Must not reject.
+    fn settle(
+        &self,
+        tx: &Transaction,
+        message: &Message,
+        outcome: &MessageOutcome,
+    ) -> impl Future<Output = Result<(), Failure>> + Send;
+
+    /// Background task for a unit. It runs on one instance while the local replica is the primary in the
+    /// context's epoch. It can be cancelled at any await, which rolls back uncommitted work, and restarts at
+    /// the unit's next home.
+    fn background(&self, unit: UnitContext) -> impl Future<Output = ()> + Send {
+        let _ = unit;
+        std::future::pending()
+    }
+
+    /// Registers application-specific metrics.
+    fn register(&self, metrics: &mut Registry) {
+        let _ = metrics;
+    }
+}

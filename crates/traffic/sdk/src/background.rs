@@ -1,0 +1,127 @@
+//! Per-unit background tasks on the primary: schema migration, the outbox relay and the application's own
+//! task.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dujiang_api::{Epoch, UnitId};
+use tokio::task::{AbortHandle, JoinSet};
+
+use crate::application::Application;
+use crate::context::LayerState;
+use crate::failure::Failure;
+use crate::migrate::{MigrationError, migrate};
+use crate::relay::Relay;
+use crate::session::{BoundStatement, Session};
+use crate::units::Unit;
+
+const UNITS_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Interval of checks whether the local replica has become the primary. A failed request triggers one sooner.
+const PRIMARY_POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Limits the rate of attempts under spurious wake-ups.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// Null while the server is in recovery.
+const EPOCH: &str = "SELECT CASE WHEN NOT pg_is_in_recovery() THEN (SELECT epoch FROM dujiang.fence) END";
+const LOCK: &str = "SELECT pg_try_advisory_lock(1684826985, 2)";
+
+/// Maintains one task per unit until cancelled.
+pub(crate) async fn supervise<A: Application>(app: Arc<A>, state: LayerState, http: reqwest::Client) {
+    let mut changes = state.units.changes();
+    let mut tasks = JoinSet::new();
+    let mut running: BTreeMap<UnitId, (Arc<Unit>, AbortHandle)> = BTreeMap::new();
+    loop {
+        let units = state.units.all();
+        running.retain(|_, (unit, task)| {
+            // Restart a task that panicked or whose unit entry changed.
+            let keep = units.iter().any(|existing| Arc::ptr_eq(existing, unit)) && !task.is_finished();
+            if !keep {
+                task.abort();
+            }
+            keep
+        });
+        for unit in units {
+            running.entry(unit.name().clone()).or_insert_with(|| {
+                let serving = serve_unit(Arc::clone(&app), state.clone(), http.clone(), Arc::clone(&unit));
+                (unit, tasks.spawn(serving))
+            });
+        }
+        tokio::select! {
+            _ = changes.changed() => {}
+            Some(_) = tasks.join_next() => {}
+            () = tokio::time::sleep(UNITS_POLL_INTERVAL) => {
+                if let Err(error) = state.units.refresh() {
+                    tracing::warn!(error = &error as &dyn std::error::Error, "cannot reload the units file");
+                }
+            }
+        }
+    }
+}
+
+async fn serve_unit<A: Application>(app: Arc<A>, state: LayerState, http: reqwest::Client, unit: Arc<Unit>) {
+    loop {
+        // A standby rejects and logs application connections, so do not poll it. When the unit moves here,
+        // the units file restarts this task, or the first request wakes it.
+        if !unit.is_at_home() {
+            unit.wake.notified().await;
+        }
+        match run_on_primary(&app, &state, &http, &unit).await {
+            Ok(()) => {}
+            Err(failure @ (Failure::Internal { .. } | Failure::Unknown { .. })) => {
+                let error = &failure as &dyn std::error::Error;
+                tracing::error!(unit = %unit.name(), error, "background task failed");
+            }
+            Err(failure) => tracing::debug!(unit = %unit.name(), %failure, "background task stopped"),
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+        if unit.is_at_home() {
+            let _ = tokio::time::timeout(PRIMARY_POLL_INTERVAL, unit.wake.notified()).await;
+        }
+    }
+}
+
+/// The database's epoch, or `None` on a standby.
+pub(crate) async fn primary_epoch(session: &Session) -> Result<Option<Epoch>, Failure> {
+    let rows = session.query(BoundStatement::new(EPOCH, &[])).await?;
+    let epoch: Option<i64> = rows.first().map(|row| row.try_get(0)).transpose()?.flatten();
+    Ok(epoch.and_then(|epoch| u64::try_from(epoch).ok()).map(Epoch))
+}
+
+/// Migrates, then runs the relay and the application's task while holding the unit's advisory lock.
+async fn run_on_primary<A: Application>(
+    app: &Arc<A>,
+    state: &LayerState,
+    http: &reqwest::Client,
+    unit: &Arc<Unit>,
+) -> Result<(), Failure> {
+    let session = unit.pool.dedicated().await?;
+    let Some(epoch) = primary_epoch(&session).await? else { return Ok(()) };
+    match migrate(&session, epoch, app.migrations()).await {
+        Ok(()) => {}
+        Err(MigrationError::Database(failure)) => return Err(failure),
+        Err(edited) => return Err(Failure::internal(unit.schema_error.get_or_init(|| edited.to_string()))),
+    }
+    let locked = session.query(BoundStatement::new(LOCK, &[])).await?;
+    if !locked.first().map(|row| row.try_get(0)).transpose()?.unwrap_or(false) {
+        return Ok(());
+    }
+    tracing::info!(unit = %unit.name(), %epoch, "relaying the unit's messages");
+    let relay = Relay {
+        app: Arc::clone(app),
+        unit: Arc::clone(unit),
+        epoch,
+        units: state.units.clone(),
+        metrics: Arc::clone(&state.metrics),
+        http: http.clone(),
+    };
+    // The relay outlives the application's task. Both stop when the lock's session closes.
+    let background = async {
+        app.background(state.context(Arc::clone(unit), epoch)).await;
+        std::future::pending::<()>().await;
+    };
+    tokio::select! {
+        relayed = Arc::new(relay).run(&session) => relayed,
+        () = background => Ok(()),
+    }
+}

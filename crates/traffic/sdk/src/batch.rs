@@ -1,0 +1,387 @@
+//! Group commit: executes concurrent requests for a unit in one transaction.
+//!
+//! There is no batching delay. The first request starts immediately, and requests that arrive meanwhile form
+//! the next batch. Several batches can be in flight, so one executes while another waits for replication.
+//!
+//! Each request gets its own response. A batch that fails with an internal error is bisected to isolate the
+//! cause. If a commit's outcome is unknown, so is that of every request in it.
+
+use std::collections::HashMap;
+use std::hash::{DefaultHasher, Hash, Hasher as _};
+use std::pin::Pin;
+use std::sync::{Arc, Mutex, MutexGuard};
+use std::time::{Duration, Instant};
+
+use dujiang_api::{Code, Epoch, UnitId};
+use dujiang_service::lock;
+use tokio::sync::oneshot;
+use tokio_postgres::Row;
+use tracing::Instrument as _;
+
+use crate::batch_queue::BatchQueue;
+use crate::context::UnitContext;
+use crate::failure::Failure;
+use crate::idempotency::FORCE_COMMIT_RECORD;
+use crate::metrics::Metrics;
+use crate::session::BoundStatement;
+use crate::trace::{Trace, record_span, within};
+use crate::transaction::{Mode, RETRIES_MAX, RETRY_DELAY, Transaction, with_timeout};
+use crate::units::Unit;
+
+/// Scheduler yields before a batch starts, which let readable connections enqueue their requests. Free when
+/// idle.
+const YIELDS: usize = 3;
+/// Queue length per unit; a few seconds of work.
+const WAITING_MAX: usize = 20_000;
+/// Queue timeout, reached only if the database hangs.
+const WAIT_MAX: Duration = Duration::from_secs(8);
+
+/// Executes a batch of requests of one type.
+pub trait Batch: Send + Sync + 'static {
+    /// A single request.
+    type Request: Send + Sync + 'static;
+    /// The response to a single request.
+    type Response: Send + 'static;
+    /// The batch's accumulated writes.
+    type Writes: Send + Sync;
+    /// Whether batches run in read-only transactions.
+    const READ_ONLY: bool = false;
+
+    /// Emits the request's [`conflict_key`]s. Requests that share a key never run in concurrent batches. This
+    /// only avoids lock waits; correctness relies on database locks.
+    fn conflict_keys(request: &Self::Request, emit: &mut dyn FnMut(u64));
+
+    /// Begins the transaction, reads, and evaluates the requests in order. Responses are released after the
+    /// commit.
+    fn decide(
+        &self,
+        connection: FencedConnection<'_>,
+        requests: &[&Self::Request],
+    ) -> impl Future<Output = Result<BatchPlan<Self>, Failure>> + Send;
+
+    /// The write statements, pipelined with the commit. Even without any, the commit waits for the sync set,
+    /// because a response may depend on unreplicated data.
+    fn statements(writes: &Self::Writes) -> Vec<BoundStatement<'_>>;
+}
+
+/// Hashes the identity of a resource that a request locks.
+pub fn conflict_key(value: impl Hash) -> u64 {
+    let mut hasher = DefaultHasher::new();
+    value.hash(&mut hasher);
+    hasher.finish()
+}
+
+/// An evaluated batch, ready to commit.
+pub struct BatchPlan<B: Batch + ?Sized> {
+    /// The transaction.
+    pub tx: Transaction,
+    /// One response per request, in order.
+    pub responses: Vec<Result<B::Response, Failure>>,
+    /// The pending writes.
+    pub writes: B::Writes,
+}
+
+/// Access to the unit's database, fenced by the requests' epoch.
+#[derive(Clone, Copy)]
+pub struct FencedConnection<'a> {
+    unit: &'a Unit,
+    epoch: Epoch,
+    mode: Mode,
+    /// False after a lock timeout. The batch must then skip locked rows and fail their requests with
+    /// [`Failure::contended`].
+    pub wait_for_locks: bool,
+}
+
+impl FencedConnection<'_> {
+    /// Begins the transaction, pipelined with the statements, and returns their rows.
+    pub async fn begin(self, calls: &[BoundStatement<'_>]) -> Result<(Transaction, Vec<Vec<Row>>), Failure> {
+        Transaction::begin(self.unit, self.epoch, self.mode, calls).await
+    }
+}
+
+/// Queues requests of one type per unit and executes them in batches. Cheap to clone.
+pub struct Batcher<B: Batch>(Arc<Inner<B>>);
+
+struct Inner<B: Batch> {
+    batch: B,
+    lanes: usize,
+    queues: Mutex<HashMap<UnitId, Arc<Queue<B>>>>,
+}
+
+impl<B: Batch> Clone for Batcher<B> {
+    fn clone(&self) -> Self {
+        Self(Arc::clone(&self.0))
+    }
+}
+
+impl<B: Batch> Batcher<B> {
+    /// `lanes` is the maximum number of concurrent batches per unit.
+    pub fn new(batch: B, lanes: usize) -> Self {
+        Self(Arc::new(Inner { batch, lanes, queues: Mutex::default() }))
+    }
+
+    /// Executes one request as part of a batch.
+    pub async fn submit(&self, context: &UnitContext, request: B::Request) -> Result<B::Response, Failure> {
+        let mut responses = self.submit_all(context, vec![request]).await;
+        responses.pop().unwrap_or_else(|| Err(Failure::internal("the batch returned no response")))
+    }
+
+    /// Executes independent requests and returns one result for each.
+    pub async fn submit_all(
+        &self,
+        context: &UnitContext,
+        requests: Vec<B::Request>,
+    ) -> Vec<Result<B::Response, Failure>> {
+        let queue = self.queue(&context.unit);
+        let waiting = queue.enqueue(context, requests);
+        Lane::begin(&self.0, &queue, &context.metrics);
+        let mut responses = Vec::with_capacity(waiting.len());
+        for ticket in waiting {
+            let response = match ticket {
+                // The batch task panicked, possibly during the commit.
+                Some(response) => response
+                    .await
+                    .unwrap_or(Err(Failure::Unknown { reason: "the batch was aborted", source: None })),
+                None => Err(Failure::not_executed(Code::Overloaded, "the unit's request queue is full")),
+            };
+            responses.push(context.count_unknown(response));
+        }
+        responses
+    }
+
+    fn queue(&self, unit: &Unit) -> Arc<Queue<B>> {
+        let mut queues = lock(&self.0.queues);
+        if let Some(queue) = queues.get(unit.name()) {
+            return Arc::clone(queue);
+        }
+        let queue = Arc::new(Queue { state: Mutex::new(BatchQueue::default()) });
+        queues.insert(unit.name().clone(), Arc::clone(&queue));
+        queue
+    }
+}
+
+/// A queued request.
+struct Ticket<B: Batch> {
+    request: B::Request,
+    keys: Vec<u64>,
+    unit: Arc<Unit>,
+    epoch: Epoch,
+    since: Instant,
+    /// Present if the request is sampled.
+    trace: Option<Trace>,
+    response: oneshot::Sender<Result<B::Response, Failure>>,
+}
+
+impl<B: Batch> Ticket<B> {
+    /// Whether both requests can share a transaction.
+    fn is_compatible(&self, other: &Self) -> bool {
+        // A reloaded units file may map the same unit to another database.
+        self.epoch == other.epoch && Arc::ptr_eq(&self.unit.wake, &other.unit.wake)
+    }
+
+    fn respond(self, response: Result<B::Response, Failure>) {
+        // The client may have disconnected.
+        let _ = self.response.send(response);
+    }
+}
+
+type Receiver<A> = oneshot::Receiver<Result<A, Failure>>;
+
+/// A unit's request queue.
+struct Queue<B: Batch> {
+    state: Mutex<BatchQueue<Ticket<B>>>,
+}
+
+impl<B: Batch> Queue<B> {
+    fn state(&self) -> MutexGuard<'_, BatchQueue<Ticket<B>>> {
+        lock(&self.state)
+    }
+
+    /// Enqueues the requests. Returns `None` for each one that exceeds the queue limit.
+    fn enqueue(
+        &self,
+        context: &UnitContext,
+        requests: Vec<B::Request>,
+    ) -> Vec<Option<Receiver<B::Response>>> {
+        let tickets = requests.into_iter().map(|request| {
+            let (response, receiver) = oneshot::channel();
+            let mut keys = Vec::new();
+            B::conflict_keys(&request, &mut |key| keys.push(key));
+            let (unit, epoch, since) = (Arc::clone(&context.unit), context.epoch, Instant::now());
+            let trace = Trace::current();
+            (Ticket { request, keys, unit, epoch, since, trace, response }, receiver)
+        });
+        // Compute the keys before taking the lock.
+        let tickets: Vec<_> = tickets.collect();
+        let mut state = self.state();
+        let enter = |(ticket, receiver)| {
+            if state.waiting.len() >= WAITING_MAX {
+                return None;
+            }
+            state.waiting.push_back(ticket);
+            Some(receiver)
+        };
+        tickets.into_iter().map(enter).collect()
+    }
+
+    fn take(&self, lanes: usize) -> Option<Vec<Ticket<B>>> {
+        self.state().take(lanes, |ticket| &ticket.keys, Ticket::is_compatible)
+    }
+}
+
+/// Keeps one entry per trace. The items of a bulk request are adjacent in the queue.
+fn dedup_traces(entries: impl Iterator<Item = (Trace, Instant)>) -> Vec<(Trace, Instant)> {
+    let mut requests: Vec<_> = entries.collect();
+    requests.dedup_by_key(|(trace, _)| *trace);
+    requests
+}
+
+/// A batch in flight. Dropping it, even by a panic, starts the next one.
+struct Lane<B: Batch> {
+    batcher: Arc<Inner<B>>,
+    queue: Arc<Queue<B>>,
+    metrics: Arc<Metrics>,
+    keys: Vec<u64>,
+}
+
+impl<B: Batch> Drop for Lane<B> {
+    fn drop(&mut self) {
+        self.queue.state().release(&self.keys);
+        Self::begin(&self.batcher, &self.queue, &self.metrics);
+    }
+}
+
+impl<B: Batch> Lane<B> {
+    /// Yields briefly, then starts a batch on each free lane.
+    fn begin(batcher: &Arc<Inner<B>>, queue: &Arc<Queue<B>>, metrics: &Arc<Metrics>) {
+        // There is no runtime during shutdown.
+        let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
+        if !queue.state().try_schedule(batcher.lanes) {
+            return;
+        }
+        let (batcher, queue, metrics) = (Arc::clone(batcher), Arc::clone(queue), Arc::clone(metrics));
+        runtime.spawn(async move {
+            for _ in 0..YIELDS {
+                tokio::task::yield_now().await;
+            }
+            queue.state().is_scheduled = false;
+            while let Some(tickets) = queue.take(batcher.lanes) {
+                let keys = tickets.iter().flat_map(|ticket| ticket.keys.iter().copied()).collect();
+                let (batcher, queue) = (Arc::clone(&batcher), Arc::clone(&queue));
+                let lane = Self { batcher, queue, metrics: Arc::clone(&metrics), keys };
+                tokio::spawn(async move { lane.run(tickets).await });
+            }
+        });
+    }
+
+    async fn run(&self, tickets: Vec<Ticket<B>>) {
+        let (expired, tickets): (Vec<_>, Vec<_>) =
+            tickets.into_iter().partition(|ticket| ticket.since.elapsed() > WAIT_MAX);
+        for ticket in expired {
+            ticket
+                .respond(Err(Failure::not_executed(Code::Overloaded, "timed out waiting for the database")));
+        }
+        let Some(first) = tickets.first() else { return };
+        let waited = dedup_traces(tickets.iter().filter_map(|ticket| Some((ticket.trace?, ticket.since))));
+        let traces: Vec<Trace> = waited.iter().map(|(trace, _)| *trace).collect();
+        let log = if traces.is_empty() {
+            tracing::Span::none()
+        } else {
+            tracing::info_span!("batch", unit = %first.unit.name())
+        };
+        let settled = async {
+            for (trace, since) in &waited {
+                trace.record_child("queue", *since);
+            }
+            self.execute(tickets).await;
+        };
+        within(traces, settled.instrument(log)).await;
+    }
+
+    /// Executes, retries or bisects the batch until every request has a response.
+    async fn execute(&self, tickets: Vec<Ticket<B>>) {
+        let mut retries = 0;
+        let mut wait_for_locks = true;
+        loop {
+            self.metrics.batches.observe(f64::from(u32::try_from(tickets.len()).unwrap_or(u32::MAX)));
+            match self.attempt(&tickets, wait_for_locks).await {
+                Ok(responses) => {
+                    return tickets.into_iter().zip(responses).for_each(|(t, response)| t.respond(response));
+                }
+                Err(Failure::Conflict(error)) if retries < RETRIES_MAX => {
+                    retries += 1;
+                    self.metrics.retries.inc();
+                    tracing::debug!(%error, retries, "retrying the batch");
+                    tokio::time::sleep(RETRY_DELAY * retries).await;
+                }
+                // Skip locked rows, so that only the requests that need them fail.
+                Err(Failure::LockTimeout(_)) if wait_for_locks => wait_for_locks = false,
+                Err(Failure::Conflict(_) | Failure::Internal { .. }) if tickets.len() > 1 => {
+                    return self.bisect(tickets).await;
+                }
+                Err(failure) => {
+                    if tickets.len() > 1 {
+                        tracing::warn!(
+                            error = &failure as &dyn std::error::Error,
+                            requests = tickets.len(),
+                            "batch failed"
+                        );
+                    }
+                    let shared = failure.duplicate();
+                    return tickets.into_iter().for_each(|ticket| ticket.respond(Err(shared.duplicate())));
+                }
+            }
+        }
+    }
+
+    fn bisect<'a>(&'a self, mut tickets: Vec<Ticket<B>>) -> Pin<Box<dyn Future<Output = ()> + Send + 'a>> {
+        Box::pin(async move {
+            let second = tickets.split_off(tickets.len() / 2);
+            self.execute(tickets).await;
+            self.execute(second).await;
+        })
+    }
+
+    async fn attempt(
+        &self,
+        tickets: &[Ticket<B>],
+        wait_for_locks: bool,
+    ) -> Result<Vec<Result<B::Response, Failure>>, Failure> {
+        let Some(Ticket { unit, epoch, .. }) = tickets.first() else { return Ok(Vec::new()) };
+        let mode = if B::READ_ONLY { Mode::Read } else { Mode::Write };
+        let requests: Vec<&B::Request> = tickets.iter().map(|ticket| &ticket.request).collect();
+        let connection = FencedConnection { unit, epoch: *epoch, mode, wait_for_locks };
+        let start = Instant::now();
+        let plan = with_timeout(self.batcher.batch.decide(connection, &requests)).await;
+        record_span("decide", start);
+        let BatchPlan { tx, responses, writes } = plan?;
+        if responses.len() != tickets.len() {
+            return Err(Failure::internal("a batch must return one response per request"));
+        }
+        let mut calls = B::statements(&writes);
+        if calls.is_empty() && responses.iter().all(Result::is_err) {
+            // No response depends on durability.
+            tx.rollback().await;
+            return Ok(responses);
+        }
+        if calls.is_empty() && !B::READ_ONLY {
+            calls.push(BoundStatement::new(FORCE_COMMIT_RECORD, &[]));
+        }
+        tx.commit(&calls).await?;
+        Ok(responses)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn bulk_request_is_traced_once() {
+        let of = |id: u8| format!("00-{id:032x}-b7ad6b7169203331-01").parse::<Trace>().unwrap();
+        let (first, second) = (Instant::now(), Instant::now());
+        let waited =
+            dedup_traces([(of(1), first), (of(1), second), (of(1), second), (of(2), second)].into_iter());
+        assert_eq!(waited, [(of(1), first), (of(2), second)]);
+    }
+}

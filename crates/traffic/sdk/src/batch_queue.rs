@@ -1,0 +1,141 @@
+//! Forms batches from queued requests so that concurrent batches share no conflict key.
+
+use std::collections::{HashSet, VecDeque};
+
+/// Larger batches add latency without reducing the cost per request.
+const BATCH_MAX: usize = 1_024;
+
+pub(crate) struct BatchQueue<T> {
+    pub(crate) waiting: VecDeque<T>,
+    /// Conflict keys of the batches in flight.
+    claimed: HashSet<u64>,
+    lanes: usize,
+    /// Whether a task is already scheduled to start a batch.
+    pub(crate) is_scheduled: bool,
+}
+
+impl<T> Default for BatchQueue<T> {
+    fn default() -> Self {
+        Self { waiting: VecDeque::new(), claimed: HashSet::new(), lanes: 0, is_scheduled: false }
+    }
+}
+
+impl<T> BatchQueue<T> {
+    /// Takes the oldest compatible requests if a lane is free. A request with a conflict stays queued and
+    /// reserves its keys, so later requests cannot starve it.
+    pub(crate) fn take(
+        &mut self,
+        lanes: usize,
+        keys: impl Fn(&T) -> &[u64],
+        fits: impl Fn(&T, &T) -> bool,
+    ) -> Option<Vec<T>> {
+        if self.lanes >= lanes || self.waiting.is_empty() {
+            return None;
+        }
+        let mut batch: Vec<T> = Vec::new();
+        let mut deferred = VecDeque::new();
+        let mut reserved: HashSet<u64> = HashSet::new();
+        while batch.len() < BATCH_MAX
+            && let Some(item) = self.waiting.pop_front()
+        {
+            let free = |key: &u64| !self.claimed.contains(key) && !reserved.contains(key);
+            let fits = batch.first().is_none_or(|first| fits(first, &item));
+            if fits && keys(&item).iter().all(free) {
+                batch.push(item);
+            } else {
+                reserved.extend(keys(&item));
+                deferred.push_back(item);
+            }
+        }
+        deferred.append(&mut self.waiting);
+        self.waiting = deferred;
+        if batch.is_empty() {
+            return None;
+        }
+        self.lanes += 1;
+        self.claimed.extend(batch.iter().flat_map(&keys));
+        Some(batch)
+    }
+
+    /// Returns true if the caller should schedule a batch.
+    pub(crate) fn try_schedule(&mut self, lanes: usize) -> bool {
+        let is_first = !self.is_scheduled && self.lanes < lanes && !self.waiting.is_empty();
+        self.is_scheduled |= is_first;
+        is_first
+    }
+
+    /// Frees a lane and its conflict keys.
+    pub(crate) fn release(&mut self, keys: &[u64]) {
+        self.lanes -= 1;
+        for key in keys {
+            self.claimed.remove(key);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Name, epoch and conflict keys.
+    type Item = (char, u64, Vec<u64>);
+
+    fn waiting(all: &[(char, u64, &[u64])]) -> BatchQueue<Item> {
+        let waiting = all.iter().map(|(label, epoch, keys)| (*label, *epoch, keys.to_vec())).collect();
+        BatchQueue { waiting, ..BatchQueue::default() }
+    }
+
+    fn take(state: &mut BatchQueue<Item>) -> Option<(String, Vec<u64>)> {
+        let batch = state.take(2, |item| &item.2, |a, b| a.1 == b.1)?;
+        let keys = batch.iter().flat_map(|item| item.2.clone()).collect();
+        Some((batch.iter().map(|item| item.0).collect(), keys))
+    }
+
+    #[test]
+    fn conflicting_requests_wait_in_order() {
+        let mut state = waiting(&[('a', 1, &[1, 2]), ('b', 1, &[2, 3])]);
+        let (first, keys) = take(&mut state).unwrap();
+        assert_eq!(first, "ab", "requests within a batch may share keys");
+        // c conflicts with the running batch, d with the earlier c, and e with nothing.
+        state.waiting = waiting(&[('c', 1, &[3, 4]), ('d', 1, &[4]), ('e', 1, &[5])]).waiting;
+        let (second, _) = take(&mut state).unwrap();
+        assert_eq!(second, "e");
+        state.waiting.push_back(('f', 1, vec![6]));
+        assert_eq!(take(&mut state), None, "two lanes");
+        state.release(&keys);
+        assert_eq!(take(&mut state).unwrap().0, "cdf");
+    }
+
+    #[test]
+    fn schedules_once() {
+        let mut state = waiting(&[]);
+        assert!(!state.try_schedule(2), "the queue is empty");
+        state.waiting = waiting(&[('a', 1, &[])]).waiting;
+        assert_eq!([state.try_schedule(2), state.try_schedule(2)], [true, false]);
+        state.is_scheduled = false;
+        state.lanes = 2;
+        assert!(!state.try_schedule(2), "two lanes");
+    }
+
+    #[test]
+    fn conflicts_alone_start_no_batch() {
+        let mut state = waiting(&[('a', 1, &[1])]);
+        let (_, keys) = take(&mut state).unwrap();
+        state.waiting.push_back(('b', 1, vec![1]));
+        assert_eq!(take(&mut state), None);
+        assert_eq!((state.lanes, state.waiting.len()), (1, 1));
+        state.release(&keys);
+        assert_eq!(take(&mut state).unwrap().0, "b");
+    }
+
+    #[test]
+    fn separates_epochs_and_limits_size() {
+        let mut state = waiting(&[('a', 1, &[]), ('b', 2, &[]), ('c', 1, &[])]);
+        assert_eq!(take(&mut state).unwrap().0, "ac");
+        assert_eq!(take(&mut state).unwrap().0, "b");
+        let mut state =
+            BatchQueue { waiting: vec![('x', 1, vec![]); BATCH_MAX + 1].into(), ..BatchQueue::default() };
+        assert_eq!(take(&mut state).unwrap().0.len(), BATCH_MAX);
+        assert_eq!(take(&mut state).unwrap().0.len(), 1);
+    }
+}

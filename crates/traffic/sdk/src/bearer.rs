@@ -1,0 +1,229 @@
+//! OAuth 2 bearer tokens (RFC 6750): JWTs verified locally against the issuer's keys from the units file.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+use dujiang_api::protocol::{KEY_SCOPE_MARK, scoped_key};
+use dujiang_api::units_file::TrustedIssuer;
+use dujiang_api::{Code, Problem};
+use dujiang_service::lock;
+use http::HeaderMap;
+use http::header::AUTHORIZATION;
+use jsonwebtoken::errors::ErrorKind;
+use jsonwebtoken::jwk::{Jwk, JwkSet, PublicKeyUse};
+use serde::Deserialize;
+use serde_json::{Map, Value};
+use sha2::{Digest, Sha256};
+
+/// Longest token accepted.
+const TOKEN_BYTES_MAX: usize = 8 << 10;
+/// Token text per cache generation: about 30,000 typical tokens.
+const GENERATION_BYTES_MAX: usize = 16 << 20;
+/// Digest bytes in a key scope. It is stored with every key; 96 bits make matching another caller's scope infeasible.
+const KEY_SCOPE_BYTES: usize = 12;
+
+/// The claims of a verified access token.
+#[derive(Debug, Deserialize)]
+pub struct Claims {
+    /// The subject.
+    pub sub: String,
+    /// Granted scopes, separated by spaces.
+    #[serde(default)]
+    pub scope: String,
+    exp: u64,
+    #[serde(flatten)]
+    others: Map<String, Value>,
+    #[serde(skip)]
+    pub(crate) key_scope: String,
+}
+
+impl Claims {
+    /// An application-specific claim, if it is present and a string.
+    pub fn text(&self, name: &str) -> Option<&str> {
+        self.others.get(name)?.as_str()
+    }
+
+    /// The stored form of one of this caller's idempotency keys. The extractors apply it to the `Idempotency-Key` header;
+    /// applications apply it to keys in request bodies.
+    pub fn scoped_key(&self, key: &str) -> String {
+        scoped_key(&self.key_scope, key)
+    }
+}
+
+/// See [`crate::Application::caller`].
+pub(crate) type CallerName = fn(&Claims) -> String;
+
+/// Verifies tokens of one issuer. A changed entry gets a new verifier, so no cached token outlives its key.
+pub(crate) struct Verifier {
+    pub(crate) entry: TrustedIssuer,
+    keys: JwkSet,
+    cache: Mutex<Cache>,
+}
+
+/// Verified tokens in two generations, which approximates LRU eviction.
+#[derive(Default)]
+struct Cache {
+    current: HashMap<Box<str>, Arc<Claims>>,
+    previous: HashMap<Box<str>, Arc<Claims>>,
+    current_bytes: usize,
+}
+
+impl Cache {
+    fn get(&mut self, token: &str) -> Option<Arc<Claims>> {
+        if let Some(claims) = self.current.get(token) {
+            return Some(Arc::clone(claims));
+        }
+        let claims = self.previous.remove(token)?;
+        self.insert(token, &claims);
+        Some(claims)
+    }
+
+    fn insert(&mut self, token: &str, claims: &Arc<Claims>) {
+        if self.current_bytes + token.len() > GENERATION_BYTES_MAX {
+            self.previous = std::mem::take(&mut self.current);
+            self.current_bytes = 0;
+        }
+        self.current_bytes += token.len();
+        self.current.insert(token.into(), Arc::clone(claims));
+    }
+}
+
+impl Verifier {
+    pub(crate) fn new(entry: TrustedIssuer) -> Self {
+        // Unsupported keys and encryption keys are ignored.
+        let keys = entry.jwks.keys.iter().filter_map(|key| Jwk::deserialize(key).ok());
+        let keys = keys.filter(|key| key.common.public_key_use != Some(PublicKeyUse::Encryption)).collect();
+        Self { entry, keys: JwkSet { keys }, cache: Mutex::default() }
+    }
+
+    /// Returns the claims of a token that is valid at `now` (Unix seconds). The signature is checked once, the expiry every time.
+    pub(crate) fn verify(&self, token: &str, now: u64, caller: CallerName) -> Result<Arc<Claims>, Problem> {
+        let cache = || lock(&self.cache);
+        let cached = cache().get(token);
+        let claims = if let Some(claims) = cached {
+            claims
+        } else {
+            let TrustedIssuer { issuer, audience, .. } = &self.entry;
+            let mut claims: Claims = dujiang_pki::jwt::verify(token, &self.keys, issuer, audience)
+                .map_err(|error| invalid(error.kind()))?;
+            let id = URL_SAFE_NO_PAD.encode(&Sha256::digest(caller(&claims))[..KEY_SCOPE_BYTES]);
+            claims.key_scope = format!("{KEY_SCOPE_MARK}{id}");
+            let claims = Arc::new(claims);
+            cache().insert(token, &claims);
+            claims
+        };
+        if now < claims.exp { Ok(claims) } else { Err(invalid(&ErrorKind::ExpiredSignature)) }
+    }
+}
+
+fn invalid(error: &ErrorKind) -> Problem {
+    let cause = match error {
+        ErrorKind::ExpiredSignature => "has expired",
+        ErrorKind::ImmatureSignature => "is not valid yet",
+        ErrorKind::InvalidIssuer => "is from another issuer",
+        ErrorKind::InvalidAudience => "is for another audience",
+        ErrorKind::InvalidKeyFormat => "is signed with an unknown key",
+        ErrorKind::InvalidSignature => "has an invalid signature",
+        _ => "is not an ES256, RS256 or PS256 JWT with iss, aud, sub and exp",
+    };
+    Problem::new(
+        Code::TokenInvalid,
+        format!("the token {cause}; request a new one from the application's issuer"),
+    )
+}
+
+/// The token of a request's `Authorization` header.
+pub(crate) fn token_of(headers: &HeaderMap) -> Result<&str, Problem> {
+    let mut values = headers.get_all(AUTHORIZATION).iter();
+    let credentials = values.next().and_then(|value| value.to_str().ok()?.split_once(' '));
+    let Some((_, token)) = credentials.filter(|(scheme, _)| scheme.eq_ignore_ascii_case("bearer")) else {
+        return Err(Problem::new(Code::TokenRequired, "send the header `Authorization: Bearer TOKEN`"));
+    };
+    if values.next().is_some() || token.len() > TOKEN_BYTES_MAX {
+        return Err(Problem::new(
+            Code::TokenInvalid,
+            format!("send one token of at most {TOKEN_BYTES_MAX} bytes"),
+        ));
+    }
+    Ok(token.trim_start())
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::testing::TestIssuer;
+
+    fn subject(claims: &Claims) -> String {
+        claims.sub.clone()
+    }
+
+    fn pair() -> (TestIssuer, Verifier) {
+        let issuer = TestIssuer::default();
+        let mut entry = issuer.entry();
+        entry["jwks"]["keys"].as_array_mut().unwrap().push(json!({"kty": 7}));
+        (issuer, Verifier::new(serde_json::from_value(entry).unwrap()))
+    }
+
+    #[test]
+    fn requires_exactly_one_bearer_token() {
+        let token = |values: &[&str]| {
+            let headers = values.iter().map(|value| (AUTHORIZATION, value.parse().unwrap())).collect();
+            token_of(&headers).map(str::to_owned).map_err(|problem| problem.platform_code().unwrap())
+        };
+        for good in ["Bearer secret", "bearer secret"] {
+            assert_eq!(token(&[good]), Ok("secret".into()));
+        }
+        for bad in ["secret", "Basic c2VjcmV0", "Bearer", ""] {
+            assert_eq!(token(&[bad]), Err(Code::TokenRequired), "{bad:?}");
+        }
+        assert_eq!(token(&[]), Err(Code::TokenRequired));
+        assert_eq!(token(&["Bearer a", "Bearer b"]), Err(Code::TokenInvalid));
+    }
+
+    #[test]
+    fn rejects_forged_and_foreign_tokens() {
+        let (issuer, verifier) = pair();
+        let (li, wu) = (issuer.sign(&json!({"sub": "li"})), issuer.sign(&json!({"sub": "wu"})));
+        assert_eq!(verifier.verify(&li, 0, subject).unwrap().sub, "li");
+        let (li, wu): (Vec<_>, Vec<_>) = (li.split('.').collect(), wu.split('.').collect());
+        let header = |alg| URL_SAFE_NO_PAD.encode(json!({"alg": alg, "kid": "test"}).to_string());
+        for token in [
+            [li[0], wu[1], li[2]].join("."),
+            [&header("none"), li[1], ""].join("."),
+            [&header("HS256"), li[1], li[2]].join("."),
+            [&header("RS256"), li[1], li[2]].join("."),
+            TestIssuer::default().sign(&json!({"sub": "li"})),
+            issuer.sign(&json!({})),
+            issuer.sign(&json!({"sub": "li", "iss": "other"})),
+            issuer.sign(&json!({"sub": "li", "aud": "other"})),
+            issuer.sign(&json!({"sub": "li", "aud": null})),
+            issuer.sign(&json!({"sub": "li", "exp": 1})),
+            issuer.sign(&json!({"sub": "li", "exp": null})),
+            issuer.sign(&json!({"sub": "li", "nbf": u32::MAX})),
+            String::new(),
+        ] {
+            assert_eq!(verifier.verify(&token, 0, subject).unwrap_err().code, Code::TokenInvalid, "{token}");
+        }
+    }
+
+    #[test]
+    fn cache_is_bounded_and_honors_expiry() {
+        let (issuer, verifier) = pair();
+        let token = issuer.sign(&json!({"sub": "li"}));
+        let claims = verifier.verify(&token, 0, subject).unwrap();
+        let generation = GENERATION_BYTES_MAX / TOKEN_BYTES_MAX;
+        for number in 0..3 * generation {
+            let other = number.to_string() + &"x".repeat(TOKEN_BYTES_MAX);
+            verifier.cache.lock().unwrap().insert(&other, &claims);
+            let again = verifier.verify(&token, claims.exp - 1, subject).unwrap();
+            assert!(Arc::ptr_eq(&claims, &again), "a token in use stays cached");
+        }
+        assert!(verifier.verify(&token, claims.exp, subject).is_err());
+        let cache = verifier.cache.lock().unwrap();
+        assert!(cache.current.len() + cache.previous.len() <= 2 * generation);
+    }
+}

@@ -1,0 +1,71 @@
+//! Reads request bodies with size, time and media type checks.
+
+use std::error::Error as _;
+use std::time::Duration;
+
+use axum::body::{Body, to_bytes};
+use bytes::Bytes;
+use dujiang_api::Code;
+use http::HeaderMap;
+use http::header::CONTENT_TYPE;
+use http_body_util::LengthLimitError;
+use serde::de::DeserializeOwned;
+
+use crate::problem::Rejection;
+
+/// Default limit of a request body.
+pub const BODY_BYTES_MAX: usize = 64 * 1024;
+/// Short, because the local gateway has usually buffered the body.
+const BODY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Reads a whole body.
+pub(crate) async fn read(body: Body, bytes_max: usize) -> Result<Bytes, Rejection> {
+    match tokio::time::timeout(BODY_TIMEOUT, to_bytes(body, bytes_max)).await {
+        Ok(Ok(bytes)) => Ok(bytes),
+        Ok(Err(error)) if is_too_large(&error) => {
+            Err(Rejection::new(Code::RequestTooLarge, format!("the body exceeds {bytes_max} bytes")))
+        }
+        Ok(Err(_)) => Err(Rejection::new(Code::RequestIncomplete, "the body is truncated")),
+        Err(_) => Err(Rejection::new(Code::RequestIncomplete, "the body took too long to arrive")),
+    }
+}
+
+fn is_too_large(error: &axum::Error) -> bool {
+    let mut source = error.source();
+    while let Some(error) = source {
+        if error.is::<LengthLimitError>() {
+            return true;
+        }
+        source = error.source();
+    }
+    false
+}
+
+/// Reads a JSON body; a missing one reads as `{}`.
+pub(crate) async fn json<T: DeserializeOwned>(
+    headers: &HeaderMap,
+    body: Body,
+    bytes_max: usize,
+) -> Result<T, Rejection> {
+    let bytes = read(body, bytes_max).await?;
+    if bytes.is_empty() {
+        return parse(b"{}");
+    }
+    require_media_type(headers, &["application/json"])?;
+    parse(&bytes)
+}
+
+/// Rejects a `Content-Type` that is not listed. A missing header is accepted.
+pub(crate) fn require_media_type(headers: &HeaderMap, media_types: &[&str]) -> Result<(), Rejection> {
+    let Some(value) = headers.get(CONTENT_TYPE) else { return Ok(()) };
+    let essence = value.to_str().unwrap_or_default().split(';').next().unwrap_or_default().trim();
+    if media_types.iter().any(|allowed| essence.eq_ignore_ascii_case(allowed)) {
+        return Ok(());
+    }
+    Err(Rejection::new(Code::RequestInvalid, format!("the body must be {}", media_types[0])))
+}
+
+fn parse<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, Rejection> {
+    serde_json::from_slice(bytes)
+        .map_err(|error| Rejection::new(Code::RequestInvalid, format!("invalid body: {error}")))
+}

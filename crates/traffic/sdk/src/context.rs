@@ -1,0 +1,229 @@
+//! Request context: the unit and epoch that a request was routed under, and transactions in that unit.
+
+use std::sync::Arc;
+
+use axum::extract::{FromRequestParts, MatchedPath, Request};
+use axum::middleware::Next;
+use axum::response::Response;
+use dujiang_api::protocol::{HEADER_EPOCH, HEADER_KEY_SCOPE, HEADER_UNIT};
+use dujiang_api::{Code, Epoch, Slot, UnitId};
+use http::request::Parts;
+use http::{HeaderMap, HeaderValue};
+use tracing::Instrument as _;
+
+use crate::bearer::{CallerName, Claims, token_of};
+use crate::failure::Failure;
+use crate::idempotency::{self, DedupTable, Reply, RequestKey, StoredResponse};
+use crate::metrics::Metrics;
+use crate::problem::Rejection;
+use crate::trace::{self, TRACEPARENT, Trace};
+use crate::transaction::{self, Mode, TransactionBody};
+use crate::units::{Unit, Units};
+
+/// Extractor for handlers that access a unit's data.
+#[derive(Clone)]
+pub struct UnitContext {
+    pub(crate) unit: Arc<Unit>,
+    pub(crate) epoch: Epoch,
+    pub(crate) units: Units,
+    pub(crate) metrics: Arc<Metrics>,
+    key_lookup_sql: &'static str,
+}
+
+/// Request extension of applications that require tokens. The application's own extractor takes it and authorizes access.
+/// A handler that extracts [`UnitContext`] directly fails, so it cannot skip authorization by accident.
+#[derive(Clone)]
+pub struct Authenticated {
+    /// The claims of the verified token.
+    pub claims: Arc<Claims>,
+    /// The unit and epoch of the request.
+    pub context: UnitContext,
+}
+
+/// Request extension of [`crate::Application::instance_routes`]. The handler must authorize the claims.
+#[derive(Clone)]
+pub struct InstanceContext {
+    /// The claims of the verified token.
+    pub claims: Arc<Claims>,
+    /// The application's units.
+    pub units: Units,
+    /// mTLS client for requests to other units through [`Units::mesh`].
+    pub gateway: reqwest::Client,
+}
+
+/// State shared by the unit middleware and background tasks.
+#[derive(Clone)]
+pub(crate) struct LayerState {
+    pub(crate) units: Units,
+    pub(crate) metrics: Arc<Metrics>,
+    /// See [`crate::Application::KEY_LOOKUP_SQL`].
+    pub(crate) key_lookup_sql: &'static str,
+}
+
+impl LayerState {
+    pub(crate) fn context(&self, unit: Arc<Unit>, epoch: Epoch) -> UnitContext {
+        let Self { units, metrics, key_lookup_sql: key } = self.clone();
+        UnitContext { unit, epoch, units, metrics, key_lookup_sql: key }
+    }
+}
+
+/// Middleware that requires the gateway's unit and epoch headers and a locally known unit. With `caller`, it
+/// also requires a valid bearer token.
+pub(crate) async fn enter(
+    state: &LayerState,
+    caller: Option<CallerName>,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, Rejection> {
+    // Rules out any difference between the gateway's and the handler's decoding of the routing key.
+    if request.uri().path().contains('%') {
+        return Err(Rejection::new(Code::RequestInvalid, "percent-encoded paths are not supported"));
+    }
+    let unit: UnitId = header(request.headers(), HEADER_UNIT)?;
+    let epoch: u64 = header(request.headers(), HEADER_EPOCH)?;
+    let Some(unit) = state.units.unit(&unit) else {
+        return Err(Failure::not_executed(
+            Code::UnitMoved,
+            format!("unit {unit} has no replica in this data center"),
+        )
+        .into());
+    };
+    let claims = caller.map(|caller| authenticate(&state.units, request.headers(), caller)).transpose()?;
+    if let Some(error) = unit.schema_error.get() {
+        return Err(Failure::unavailable(error, None).into());
+    }
+    if !unit.is_at_home() {
+        // The gateway learned of the move before the units file was updated.
+        unit.wake.notify_one();
+    }
+    let log = tracing::info_span!("request", trace = trace(request.headers()), unit = %unit.name());
+    let context = state.context(unit, Epoch(epoch));
+    let mut key_scope = None;
+    if let Some(claims) = claims {
+        key_scope = HeaderValue::from_str(&claims.key_scope).ok();
+        request.extensions_mut().insert(Arc::clone(&claims));
+        request.extensions_mut().insert(Authenticated { claims, context });
+    } else {
+        request.extensions_mut().insert(context);
+    }
+    let mut response = traced(request, next, log).await;
+    if let Some(scope) = key_scope {
+        response.headers_mut().insert(HEADER_KEY_SCOPE, scope);
+    }
+    Ok(response)
+}
+
+pub(crate) fn authenticate(
+    units: &Units,
+    headers: &HeaderMap,
+    caller: CallerName,
+) -> Result<Arc<Claims>, Rejection> {
+    let token = token_of(headers)?;
+    let Some(verifier) = units.verifier() else {
+        let detail =
+            "the application has no issuer keys yet; check its token issuer in the platform manifest";
+        return Err(Rejection::new(Code::TokenInvalid, detail));
+    };
+    Ok(verifier.verify(token, jsonwebtoken::get_current_timestamp(), caller)?)
+}
+
+async fn traced(request: Request, next: Next, log: tracing::Span) -> Response {
+    let Some(sampled) = Trace::from_headers(request.headers()) else {
+        return next.run(request).instrument(log).await;
+    };
+    let span = sampled.begin();
+    let path = request.extensions().get::<MatchedPath>().map_or("", MatchedPath::as_str);
+    let name = format!("{} {path}", request.method());
+    let response = trace::within(vec![span.context], next.run(request).instrument(log.clone())).await;
+    log.in_scope(|| span.end(&name));
+    response
+}
+
+/// The trace ID from `traceparent`, which gateways always set.
+fn trace(headers: &HeaderMap) -> Option<&str> {
+    headers.get(TRACEPARENT)?.to_str().ok()?.split('-').nth(1)
+}
+
+fn header<T: std::str::FromStr>(headers: &HeaderMap, name: &'static str) -> Result<T, Rejection> {
+    let value = headers.get(name).and_then(|value| value.to_str().ok()).and_then(|text| text.parse().ok());
+    value.ok_or_else(|| {
+        Rejection::new(
+            Code::RequestInvalid,
+            format!("the header {name} is missing or invalid; send the request through a gateway"),
+        )
+    })
+}
+
+impl<S: Sync> FromRequestParts<S> for UnitContext {
+    type Rejection = Rejection;
+    async fn from_request_parts(parts: &mut Parts, _: &S) -> Result<Self, Rejection> {
+        let context = parts.extensions.get::<Self>().cloned();
+        context.ok_or_else(|| {
+            Rejection::new(Code::Internal, "the route lacks the unit layer, or skips authorization")
+        })
+    }
+}
+
+impl UnitContext {
+    /// The unit.
+    pub fn unit(&self) -> &Unit {
+        &self.unit
+    }
+
+    /// All units the instance knows.
+    pub fn units(&self) -> &Units {
+        &self.units
+    }
+
+    /// The epoch the request was routed under.
+    pub fn epoch(&self) -> Epoch {
+        self.epoch
+    }
+
+    /// Fails with `unit.moved` if the unit does not own the slot, which indicates a stale routing table.
+    pub fn require(&self, slot: Slot) -> Result<(), Failure> {
+        if self.unit.owns(slot) {
+            return Ok(());
+        }
+        // The units file may be the stale side.
+        if let Err(error) = self.units.refresh() {
+            tracing::warn!(error = &error as &dyn std::error::Error, "cannot reload the units file");
+        }
+        if self.units.unit(self.unit.name()).is_some_and(|unit| unit.owns(slot)) {
+            return Ok(());
+        }
+        let detail = format!("{} does not own slot {}", self.unit.name(), slot.get());
+        Err(Failure::not_executed(Code::UnitMoved, detail))
+    }
+
+    /// Runs `work` in a read-only snapshot, fenced by the request's epoch.
+    pub async fn read<W: TransactionBody>(&self, work: &W) -> Result<W::Output, Failure> {
+        transaction::run(&self.unit, self.epoch, Mode::Read, &self.metrics, work).await
+    }
+
+    /// Runs and commits `work`, fenced by the request's epoch. For writes that clients can retry, use
+    /// [`UnitContext::once`].
+    pub async fn write<W: TransactionBody>(&self, work: &W) -> Result<W::Output, Failure> {
+        let result = transaction::run(&self.unit, self.epoch, Mode::Write, &self.metrics, work).await;
+        self.count_unknown(result)
+    }
+
+    /// Commits `work` at most once per key and replays the stored response to retries. Rejections are stored
+    /// too, except `identity.forbidden`.
+    pub async fn once<W: TransactionBody<Output = StoredResponse>>(
+        &self,
+        key: &RequestKey,
+        work: &W,
+    ) -> Result<Reply, Failure> {
+        let table = DedupTable::for_clients(self.key_lookup_sql);
+        let reply = idempotency::once(&self.unit, self.epoch, &self.metrics, &table, key, work).await;
+        self.count_unknown(reply)
+    }
+
+    pub(crate) fn count_unknown<T>(&self, result: Result<T, Failure>) -> Result<T, Failure> {
+        if matches!(result, Err(Failure::Unknown { .. })) {
+            self.metrics.unknown.inc();
+        }
+        result
+    }
+}

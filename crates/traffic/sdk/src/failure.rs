@@ -1,0 +1,285 @@
+//! Transaction errors, classified by what is known about their outcome.
+//!
+//! Gateways and clients retry requests reported as not executed, so that class is used only when it is
+//! certain.
+
+use dujiang_api::error::ErrorCode;
+use dujiang_api::{Code, Problem};
+use tokio_postgres::error::{DbError, Severity, SqlState};
+
+/// Raised by `dujiang.enter`: the request was meant for another epoch, or this database is no primary.
+const SQLSTATE_OTHER_EPOCH: &str = "DJ001";
+/// Raised by the fence: the session's `synchronous_commit` is not `on`.
+const SQLSTATE_ASYNC_SESSION: &str = "DJ002";
+/// Raised by the fence: `synchronous_standby_names` is overridden. The agent reverts that, so a retry can succeed.
+const SQLSTATE_SYNC_OVERRIDDEN: &str = "DJ003";
+/// A planned move takes less than this, and a failover a few times as long.
+const RETRY_AFTER_S: u32 = 1;
+
+/// A failed transaction.
+#[derive(Debug, thiserror::Error)]
+pub enum Failure {
+    /// Rejected by a business rule. Effects are rolled back; the rejection may be stored for replay.
+    #[error("rejected: {0}")]
+    Rejected(Problem),
+    /// Definitely not executed and safe to retry. Never stored.
+    #[error("not executed: {problem}")]
+    NotExecuted {
+        /// `unit.moved`, `unit.unavailable` or `unit.overloaded`.
+        problem: Problem,
+        /// The database error, if any.
+        #[source]
+        source: Option<tokio_postgres::Error>,
+    },
+    /// Rolled back by a deadlock, serialization failure or unique violation; can be retried immediately.
+    #[error("conflict with a concurrent transaction")]
+    Conflict(#[source] tokio_postgres::Error),
+    /// Rolled back by a lock timeout.
+    #[error("lock timeout")]
+    LockTimeout(#[source] tokio_postgres::Error),
+    /// COMMIT was sent, but its durability is unknown.
+    #[error("unknown commit outcome: {reason}")]
+    Unknown {
+        /// Why the outcome is unknown.
+        reason: &'static str,
+        /// The database error, if any.
+        #[source]
+        source: Option<tokio_postgres::Error>,
+    },
+    /// A bug in the application or SDK. Nothing was committed.
+    #[error("{message}")]
+    Internal {
+        /// Description of the error.
+        message: String,
+        /// The database error, if any.
+        #[source]
+        source: Option<tokio_postgres::Error>,
+    },
+}
+
+impl Failure {
+    /// A rejection by a business rule.
+    pub fn rejected(code: impl ErrorCode, detail: impl Into<String>) -> Self {
+        Self::Rejected(Problem::new(code, detail))
+    }
+
+    /// A violated invariant.
+    pub fn internal(message: impl Into<String>) -> Self {
+        Self::Internal { message: message.into(), source: None }
+    }
+
+    /// A request that was not executed and may be retried.
+    pub fn not_executed(code: impl ErrorCode, detail: impl Into<String>) -> Self {
+        Self::NotExecuted { problem: retryable(code, detail), source: None }
+    }
+
+    /// The unit is temporarily unavailable.
+    pub(crate) fn unavailable(detail: &str, source: Option<tokio_postgres::Error>) -> Self {
+        Self::NotExecuted { problem: retryable(Code::UnitUnavailable, detail), source }
+    }
+
+    /// Classifies an error raised before COMMIT was sent, when nothing can have been committed.
+    pub(crate) fn before_commit(error: tokio_postgres::Error) -> Self {
+        let Some(state) = error.code().cloned() else {
+            return if is_connection_error(&error) {
+                Self::unavailable("the database connection was lost", Some(error))
+            } else {
+                Self::Internal {
+                    message: "statement parameter or column type mismatch".into(),
+                    source: Some(error),
+                }
+            };
+        };
+        match classify(&state) {
+            ErrorClass::Moved => Self::NotExecuted {
+                problem: retryable(Code::UnitMoved, "the request's epoch does not match the unit's"),
+                source: Some(error),
+            },
+            ErrorClass::Unavailable(detail) => Self::unavailable(detail, Some(error)),
+            ErrorClass::Overloaded => Self::NotExecuted {
+                problem: retryable(Code::Overloaded, "the database is overloaded"),
+                source: Some(error),
+            },
+            ErrorClass::LockTimeout => Self::LockTimeout(error),
+            ErrorClass::Conflict => Self::Conflict(error),
+            ErrorClass::Internal => {
+                Self::Internal { message: "a statement failed".into(), source: Some(error) }
+            }
+        }
+    }
+
+    /// Classifies an error of COMMIT. The outcome is unknown unless PostgreSQL raised it before writing the
+    /// commit record.
+    pub(crate) fn at_commit(error: tokio_postgres::Error) -> Self {
+        if error.as_db_error().is_some_and(is_certain_rollback) {
+            Self::before_commit(error)
+        } else {
+            Self::Unknown { reason: "COMMIT failed", source: Some(error) }
+        }
+    }
+
+    /// Classifies an error of `dujiang.after_commit`: the commit exists locally and may or may not survive a failover.
+    pub(crate) fn unreplicated(error: tokio_postgres::Error) -> Self {
+        Self::Unknown { reason: "the commit is not proven to be replicated", source: Some(error) }
+    }
+
+    /// Whether the connection was lost or the database shut down.
+    pub(crate) fn is_broken_connection(&self) -> bool {
+        match self {
+            Self::NotExecuted { source: Some(error), .. } => {
+                error.is_closed() || is_connection_error(error) || error.code().is_some_and(is_shutdown)
+            }
+            _ => false,
+        }
+    }
+
+    /// Copies the failure for another request of a batch, without the database error.
+    pub(crate) fn duplicate(&self) -> Self {
+        match self {
+            Self::Rejected(problem) => Self::Rejected(problem.clone()),
+            Self::NotExecuted { problem, .. } => Self::NotExecuted { problem: problem.clone(), source: None },
+            Self::Conflict(_) | Self::LockTimeout(_) => Self::contended(),
+            Self::Unknown { reason, .. } => Self::Unknown { reason, source: None },
+            Self::Internal { message, .. } => Self::Internal { message: message.clone(), source: None },
+        }
+    }
+
+    /// Not executed because of lock contention.
+    pub fn contended() -> Self {
+        Self::not_executed(Code::Overloaded, "too many concurrent requests for the same rows")
+    }
+
+    /// Converts the failure into the client's response, hiding internal details.
+    pub fn into_problem(self) -> Problem {
+        match self {
+            Self::Rejected(problem) | Self::NotExecuted { problem, .. } => problem,
+            Self::Conflict(_) | Self::LockTimeout(_) => Self::contended().into_problem(),
+            Self::Unknown { reason, .. } => Problem::new(Code::OutcomeUnknown, reason),
+            Self::Internal { .. } => Problem::new(Code::Internal, "the request was not executed"),
+        }
+    }
+}
+
+impl From<tokio_postgres::Error> for Failure {
+    fn from(error: tokio_postgres::Error) -> Self {
+        Self::before_commit(error)
+    }
+}
+
+fn retryable(code: impl ErrorCode, detail: impl Into<String>) -> Problem {
+    Problem::new(code, detail).with_retry_after(RETRY_AFTER_S)
+}
+
+enum ErrorClass {
+    Moved,
+    Unavailable(&'static str),
+    Overloaded,
+    LockTimeout,
+    Conflict,
+    Internal,
+}
+
+fn classify(state: &SqlState) -> ErrorClass {
+    if state.code() == SQLSTATE_OTHER_EPOCH {
+        return ErrorClass::Moved;
+    }
+    if state.code() == SQLSTATE_SYNC_OVERRIDDEN {
+        return ErrorClass::Unavailable(
+            "synchronous_standby_names is overridden; writes resume when it is reverted",
+        );
+    }
+    if *state == SqlState::READ_ONLY_SQL_TRANSACTION {
+        return ErrorClass::Unavailable("the local database is a standby");
+    }
+    if *state == SqlState::LOCK_NOT_AVAILABLE {
+        return ErrorClass::LockTimeout;
+    }
+    // After a unique violation, the retry sees the concurrently inserted row.
+    if [SqlState::T_R_SERIALIZATION_FAILURE, SqlState::T_R_DEADLOCK_DETECTED, SqlState::UNIQUE_VIOLATION]
+        .contains(state)
+    {
+        return ErrorClass::Conflict;
+    }
+    let no_schema_yet = [
+        SqlState::UNDEFINED_TABLE,
+        SqlState::UNDEFINED_COLUMN,
+        SqlState::UNDEFINED_FUNCTION,
+        SqlState::INVALID_SCHEMA_NAME,
+        SqlState::UNDEFINED_DATABASE,
+    ];
+    if no_schema_yet.contains(state) {
+        return ErrorClass::Unavailable("the schema has not been migrated yet");
+    }
+    if [SqlState::TOO_MANY_CONNECTIONS, SqlState::QUERY_CANCELED].contains(state) {
+        return ErrorClass::Overloaded;
+    }
+    match &state.code()[..2] {
+        "57" => ErrorClass::Unavailable("the unit's database is stopping or starting"),
+        "28" => ErrorClass::Unavailable("the database is not accepting connections"),
+        "08" => ErrorClass::Unavailable("the database connection was lost"),
+        "53" | "58" => ErrorClass::Unavailable("the unit's database is out of resources"),
+        _ => ErrorClass::Internal,
+    }
+}
+
+fn is_shutdown(state: &SqlState) -> bool {
+    [SqlState::ADMIN_SHUTDOWN, SqlState::CRASH_SHUTDOWN, SqlState::CANNOT_CONNECT_NOW].contains(state)
+}
+
+/// Errors of class 23 (constraints, the deferred ones too) and 40 (rollback), and those of
+/// `dujiang.before_commit`, are raised before the commit record.
+fn is_certain_rollback(error: &DbError) -> bool {
+    let class = &error.code().code()[..2];
+    error.parsed_severity() == Some(Severity::Error)
+        && (class == "23"
+            || class == "40"
+            || [SQLSTATE_ASYNC_SESSION, SQLSTATE_SYNC_OVERRIDDEN].contains(&error.code().code()))
+        && *error.code() != SqlState::T_R_STATEMENT_COMPLETION_UNKNOWN
+}
+
+fn is_connection_error(error: &tokio_postgres::Error) -> bool {
+    use std::error::Error;
+    error.is_closed() || error.source().is_some_and(<dyn Error>::is::<std::io::Error>)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn code_of(state: &str) -> Option<Code> {
+        Some(match classify(&SqlState::from_code(state)) {
+            ErrorClass::Moved => Code::UnitMoved,
+            ErrorClass::Unavailable(_) => Code::UnitUnavailable,
+            ErrorClass::Overloaded | ErrorClass::LockTimeout => Code::Overloaded,
+            ErrorClass::Conflict => return None,
+            ErrorClass::Internal => Code::Internal,
+        })
+    }
+
+    #[test]
+    fn classifies_sqlstates() {
+        let cases = [
+            ("DJ001", Some(Code::UnitMoved)),
+            ("DJ002", Some(Code::Internal)),
+            ("DJ003", Some(Code::UnitUnavailable)),
+            ("25006", Some(Code::UnitUnavailable)),
+            ("57P01", Some(Code::UnitUnavailable)),
+            ("57P03", Some(Code::UnitUnavailable)),
+            ("57014", Some(Code::Overloaded)),
+            ("28000", Some(Code::UnitUnavailable)),
+            ("28P01", Some(Code::UnitUnavailable)),
+            ("53300", Some(Code::Overloaded)),
+            ("53100", Some(Code::UnitUnavailable)),
+            ("55P03", Some(Code::Overloaded)),
+            ("42P01", Some(Code::UnitUnavailable)),
+            ("40P01", None),
+            ("40001", None),
+            ("23505", None),
+            ("23514", Some(Code::Internal)),
+            ("25P02", Some(Code::Internal)),
+        ];
+        for (state, code) in cases {
+            assert_eq!(code_of(state), code, "{state}");
+        }
+    }
+}

@@ -1,0 +1,331 @@
+//! Idempotent writes.
+//!
+//! The response is stored in the same transaction as the effect. A retry replays it, but only after a commit
+//! that waits for the sync set: the first commit's wait may have been cancelled, so a failover could
+//! otherwise still lose the record.
+
+use std::time::Instant;
+
+use axum::response::{IntoResponse, Response};
+use dujiang_api::error::PROBLEM_MEDIA_TYPE;
+use dujiang_api::protocol::HEADER_IDEMPOTENCY_REPLAYED;
+use dujiang_api::{Code, Epoch, Problem};
+use http::header::CONTENT_TYPE;
+use http::{HeaderValue, StatusCode};
+use serde::Serialize;
+use sha2::{Digest, Sha256};
+use tokio_postgres::Row;
+use tokio_postgres::types::ToSql;
+
+use crate::failure::Failure;
+use crate::message::MessageOutcome;
+use crate::metrics::Metrics;
+use crate::session::BoundStatement;
+use crate::trace::record_span;
+use crate::transaction::{Mode, Transaction, TransactionBody, with_retries, with_timeout};
+use crate::units::Unit;
+
+/// An idempotency key and a fingerprint of its request.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RequestKey {
+    key: String,
+    hash: [u8; 32],
+}
+
+impl RequestKey {
+    /// Fingerprints `parts`. Reusing the key with different parts is rejected.
+    pub fn new(key: impl Into<String>, parts: &[&[u8]]) -> Self {
+        let mut hash = Sha256::new();
+        for part in parts {
+            // The length prefix distinguishes ("ab", "c") from ("a", "bc").
+            hash.update((part.len() as u64).to_be_bytes());
+            hash.update(part);
+        }
+        Self { key: key.into(), hash: hash.finalize().into() }
+    }
+
+    /// The key as it is stored: with the caller's scope, if there is one.
+    pub fn as_str(&self) -> &str {
+        &self.key
+    }
+
+    /// The problem for a key that is reused with a different request.
+    pub fn reused() -> Problem {
+        let detail = "this key was used for a different request; use a new key";
+        Problem::new(Code::IdempotencyKeyReused, detail)
+    }
+}
+
+/// Idempotency records in columnar form, for batched lookup and insertion.
+#[derive(Debug, Default)]
+pub struct IdempotencyRecords {
+    keys: Vec<String>,
+    hashes: Vec<Vec<u8>>,
+    statuses: Vec<i32>,
+    bodies: Vec<String>,
+}
+
+impl IdempotencyRecords {
+    /// The lookup statement for `keys` (`text[]`). Decode its rows with [`Self::from_rows`].
+    pub fn find(keys: &(dyn ToSql + Sync)) -> BoundStatement<'_> {
+        BoundStatement::new(FIND_ALL, &[keys])
+    }
+
+    /// Decodes the rows of [`Self::find`].
+    pub fn from_rows(rows: &[Row]) -> Result<Self, Failure> {
+        let mut records = Self::default();
+        for row in rows {
+            records.keys.push(row.try_get(0)?);
+            records.hashes.push(row.try_get(1)?);
+            records.statuses.push(row.try_get(2)?);
+            records.bodies.push(row.try_get(3)?);
+        }
+        Ok(records)
+    }
+
+    /// Iterates over the records.
+    pub fn iter(&self) -> impl Iterator<Item = IdempotencyRecord<'_>> {
+        let hashes = self.hashes.iter().zip(self.keys.iter().zip(&self.bodies));
+        hashes.map(|(hash, (key, body))| IdempotencyRecord { key, hash, body })
+    }
+
+    /// Adds a rejection.
+    pub fn reject(&mut self, key: &RequestKey, problem: &Problem) -> Result<(), Failure> {
+        let StoredResponse { status, body } = StoredResponse::rejection(problem)?;
+        self.keys.push(key.key.clone());
+        self.hashes.push(key.hash.to_vec());
+        self.statuses.push(status.into());
+        self.bodies.push(body);
+        Ok(())
+    }
+
+    /// The insert statement, or `None` if there are no records.
+    pub fn record(&self) -> Option<BoundStatement<'_>> {
+        let insert =
+            || BoundStatement::new(INSERT_ALL, &[&self.keys, &self.hashes, &self.statuses, &self.bodies]);
+        (!self.keys.is_empty()).then(insert)
+    }
+}
+
+/// A stored response with its key.
+#[derive(Debug, Clone, Copy)]
+pub struct IdempotencyRecord<'a> {
+    /// The key.
+    pub key: &'a str,
+    hash: &'a [u8],
+    /// JSON text.
+    pub body: &'a str,
+}
+
+impl IdempotencyRecord<'_> {
+    /// Whether the record has this request's fingerprint.
+    pub fn matches(&self, key: &RequestKey) -> bool {
+        self.hash == key.hash
+    }
+}
+
+/// The status and body that are stored under an idempotency key.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct StoredResponse {
+    status: u16,
+    body: String,
+}
+
+impl StoredResponse {
+    /// A response with a JSON body.
+    pub fn json(status: StatusCode, body: &impl Serialize) -> Result<Self, Failure> {
+        let body = serde_json::to_string(body).map_err(|error| Failure::internal(error.to_string()))?;
+        Ok(Self { status: status.as_u16(), body })
+    }
+
+    /// HTTP status.
+    pub fn status(&self) -> u16 {
+        self.status
+    }
+
+    /// JSON text.
+    pub fn body(&self) -> &str {
+        &self.body
+    }
+
+    fn rejection(problem: &Problem) -> Result<Self, Failure> {
+        let status = StatusCode::from_u16(problem.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        Self::json(status, problem)
+    }
+}
+
+/// The response to an idempotent write.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Reply {
+    /// The result of the first execution.
+    pub outcome: StoredResponse,
+    /// Whether this request was a retry.
+    pub replayed: bool,
+}
+
+impl IntoResponse for Reply {
+    fn into_response(self) -> Response {
+        let status = StatusCode::from_u16(self.outcome.status).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        let media_type = if self.outcome.status >= 400 { PROBLEM_MEDIA_TYPE } else { "application/json" };
+        let mut response = (status, [(CONTENT_TYPE, media_type)], self.outcome.body).into_response();
+        if self.replayed {
+            response.headers_mut().insert(HEADER_IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true"));
+        }
+        response
+    }
+}
+
+/// SQL for a deduplication table. Client keys and message IDs use separate tables, so they cannot collide.
+pub(crate) struct DedupTable {
+    lock: &'static str,
+    find: &'static str,
+    insert: &'static str,
+    /// Finds the key in the application's own tables, where it belongs to a different request.
+    application_lookup: Option<&'static str>,
+    rejection: fn(&Problem) -> Result<StoredResponse, Failure>,
+}
+
+impl DedupTable {
+    /// The table for clients' idempotency keys.
+    pub(crate) fn for_clients(application_lookup: &'static str) -> Self {
+        Self { application_lookup: Some(application_lookup), ..CLIENT }
+    }
+}
+
+const CLIENT: DedupTable = DedupTable {
+    lock: "SELECT pg_advisory_xact_lock(1684826986, hashtext($1))",
+    find: "SELECT request_hash, status, body FROM dujiang_idempotency WHERE key = $1",
+    insert: "INSERT INTO dujiang_idempotency (key, request_hash, status, body) VALUES ($1, $2, $3, $4)",
+    application_lookup: None,
+    rejection: StoredResponse::rejection,
+};
+
+/// The table for messages from other units.
+pub(crate) const INBOX: DedupTable = DedupTable {
+    lock: "SELECT pg_advisory_xact_lock(1684826987, hashtext($1))",
+    find: "SELECT request_hash, status, body FROM dujiang_inbox WHERE key = $1",
+    insert: "INSERT INTO dujiang_inbox (key, request_hash, status, body) VALUES ($1, $2, $3, $4)",
+    application_lookup: None,
+    rejection: message_rejection,
+};
+
+/// Stores a rejection with status 200, so that the sender can distinguish it from a gateway error.
+fn message_rejection(problem: &Problem) -> Result<StoredResponse, Failure> {
+    let outcome = MessageOutcome::Rejected { code: problem.code.clone(), detail: problem.detail.clone() };
+    StoredResponse::json(StatusCode::OK, &outcome)
+}
+
+/// The subquery hides the array's length from the planner, so one generic plan serves all batch sizes.
+const FIND_ALL: &str = "
+    SELECT key, request_hash, status, body FROM dujiang_idempotency
+    WHERE key = ANY(ARRAY(SELECT unnest($1::text[])))";
+const INSERT_ALL: &str = "
+    INSERT INTO dujiang_idempotency (key, request_hash, status, body)
+    SELECT * FROM unnest($1::text[], $2::bytea[], $3::integer[], $4::text[])";
+
+/// A rejection rolls back to here, which keeps the lock on the key.
+const SAVEPOINT: &str = "SAVEPOINT work";
+/// Forces a commit record, and thus a wait for the sync set at a WAL position after the original commit.
+pub(crate) const FORCE_COMMIT_RECORD: &str = "SELECT pg_logical_emit_message(true, 'dujiang.replay', '')";
+
+pub(crate) async fn once<W: TransactionBody<Output = StoredResponse>>(
+    unit: &Unit,
+    epoch: Epoch,
+    metrics: &Metrics,
+    table: &DedupTable,
+    key: &RequestKey,
+    work: &W,
+) -> Result<Reply, Failure> {
+    with_retries(metrics, || async {
+        match with_timeout(attempt(unit, epoch, table, key, work)).await? {
+            Attempt::First(tx, outcome) => {
+                let (name, hash, status) = (key.as_str(), key.hash.as_slice(), i32::from(outcome.status));
+                tx.commit(&[BoundStatement::new(table.insert, &[&name, &hash, &status, &outcome.body])])
+                    .await?;
+                Ok(Reply { outcome, replayed: false })
+            }
+            Attempt::Replay(tx, outcome) => {
+                tx.commit(&[BoundStatement::new(FORCE_COMMIT_RECORD, &[])]).await?;
+                metrics.replays.inc();
+                Ok(Reply { outcome, replayed: true })
+            }
+        }
+    })
+    .await
+}
+
+/// What remains to be committed.
+enum Attempt {
+    First(Transaction, StoredResponse),
+    Replay(Transaction, StoredResponse),
+}
+
+async fn attempt<W: TransactionBody<Output = StoredResponse>>(
+    unit: &Unit,
+    epoch: Epoch,
+    table: &DedupTable,
+    key: &RequestKey,
+    work: &W,
+) -> Result<Attempt, Failure> {
+    let name = key.as_str();
+    let params: [&(dyn ToSql + Sync); 1] = [&name];
+    let mut opening = vec![
+        BoundStatement::new(table.lock, &params),
+        BoundStatement::new(table.find, &params),
+        BoundStatement::new(SAVEPOINT, &[]),
+    ];
+    opening.extend(table.application_lookup.map(|sql| BoundStatement::new(sql, &params)));
+    let (tx, rows) = match Transaction::begin(unit, epoch, Mode::Write, &opening).await {
+        // Only the key's lock has been requested so far.
+        Err(Failure::LockTimeout(_)) => {
+            let detail = "a request with this key is still in progress; retry later";
+            return Err(Failure::Rejected(Problem::new(Code::IdempotencyInProgress, detail)));
+        }
+        start => start?,
+    };
+    if let Some(first) = rows.get(1).and_then(|rows| rows.first()) {
+        return replay(tx, key, first).await;
+    }
+    if rows.get(3).is_some_and(|rows| !rows.is_empty()) {
+        tx.rollback().await;
+        return Err(Failure::Rejected(RequestKey::reused()));
+    }
+    let start = Instant::now();
+    let output = work.run(&tx).await;
+    record_span("work", start);
+    match output {
+        Ok(outcome) => Ok(Attempt::First(tx, outcome)),
+        // A denied caller must not occupy a key.
+        Err(Failure::Rejected(problem)) if problem.code != Code::Forbidden => {
+            tx.rollback_to_savepoint().await?;
+            Ok(Attempt::First(tx, (table.rejection)(&problem)?))
+        }
+        Err(failure) => {
+            tx.rollback().await;
+            Err(failure)
+        }
+    }
+}
+
+async fn replay(tx: Transaction, key: &RequestKey, first: &Row) -> Result<Attempt, Failure> {
+    if first.try_get::<_, &[u8]>(0)? != key.hash {
+        tx.rollback().await;
+        return Err(Failure::Rejected(RequestKey::reused()));
+    }
+    let status = u16::try_from(first.try_get::<_, i32>(1)?)
+        .map_err(|_| Failure::internal("the stored HTTP status is invalid"))?;
+    Ok(Attempt::Replay(tx, StoredResponse { status, body: first.try_get(2)? }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fingerprint_distinguishes_requests() {
+        let key = |parts: &[&[u8]]| RequestKey::new("k", parts);
+        assert_eq!(key(&[b"POST", b"/a", b"{}"]), key(&[b"POST", b"/a", b"{}"]));
+        assert_ne!(key(&[b"POST", b"/a", b"{}"]), key(&[b"POST", b"/a{", b"}"]));
+        assert_ne!(key(&[b"PUT", b"/a", b"{}"]), key(&[b"POST", b"/a", b"{}"]));
+    }
+}

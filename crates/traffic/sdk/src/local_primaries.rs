@@ -1,0 +1,50 @@
+//! Direct access to the units whose primary is local, for batch tools that serve no requests.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use dujiang_api::Epoch;
+use dujiang_pki::Identity;
+
+use crate::application::Application;
+use crate::background::primary_epoch;
+use crate::context::{LayerState, UnitContext};
+use crate::metrics::Metrics;
+use crate::migrate::{Migration, MigrationError, migrate};
+use crate::startup::{StartError, open_units};
+use crate::units::Unit;
+
+/// Migrates and returns each unit whose local replica is the primary. Takes the same files as
+/// [`crate::Options`]. Skips unreachable databases.
+pub async fn local_primaries<A: Application>(
+    app: &A,
+    units: &Path,
+    secret: &Path,
+    identity: &Path,
+) -> Result<Vec<UnitContext>, StartError> {
+    let units = open_units(A::NAME, units, secret, &Identity::from_file(identity)?)?;
+    let metrics = Arc::new(Metrics::new(|metrics| app.register(metrics)));
+    let state = LayerState { units, metrics, key_lookup_sql: A::KEY_LOOKUP_SQL };
+    let mut contexts = Vec::new();
+    for unit in state.units.all() {
+        match migrate_if_primary(&unit, app.migrations()).await {
+            Ok(Some(epoch)) => contexts.push(state.context(unit, epoch)),
+            Ok(None) => {}
+            Err(error @ MigrationError::Edited { .. }) => {
+                return Err(StartError::Migration(error.to_string()));
+            }
+            Err(failure) => tracing::warn!(unit = %unit.name(), %failure, "skipping the unit"),
+        }
+    }
+    Ok(contexts)
+}
+
+async fn migrate_if_primary(unit: &Unit, migrations: &[Migration]) -> Result<Option<Epoch>, MigrationError> {
+    let session = unit.pool.dedicated().await?;
+    let epoch = primary_epoch(&session).await?;
+    if let Some(epoch) = epoch {
+        // No instance may have migrated the schema yet.
+        migrate(&session, epoch, migrations).await?;
+    }
+    Ok(epoch)
+}

@@ -1,0 +1,103 @@
+//! Applies the SDK's and the application's schema migrations on the primary and verifies their checksums.
+
+use dujiang_api::Epoch;
+use sha2::{Digest as _, Sha256};
+
+use crate::failure::Failure;
+use crate::session::{BoundStatement, Session};
+
+/// A schema migration. Its SHA-256 checksum is stored when it is applied, so it must never be edited afterwards.
+#[derive(Debug, Clone, Copy)]
+pub struct Migration {
+    /// The schema's owner: the application's name, or `sdk`.
+    pub component: &'static str,
+    /// Sequence number within the component, starting at 1.
+    pub version: i32,
+    /// SQL statements. All pending migrations run in one transaction.
+    pub sql: &'static str,
+}
+
+/// Failure to migrate a unit's schema.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum MigrationError {
+    #[error(
+        "migration {version} of {component} was edited after it was applied (checksum mismatch); \
+         restore its original text and put the change in a new migration"
+    )]
+    Edited { component: &'static str, version: i32 },
+    #[error(transparent)]
+    Database(#[from] Failure),
+}
+
+impl From<tokio_postgres::Error> for MigrationError {
+    fn from(error: tokio_postgres::Error) -> Self {
+        Self::Database(error.into())
+    }
+}
+
+const SDK: &[Migration] =
+    &[Migration { component: "sdk", version: 1, sql: include_str!("sql/001_baseline.sql") }];
+
+const TABLE: &str = "CREATE TABLE IF NOT EXISTS dujiang_migrations (
+    component text NOT NULL,
+    version integer NOT NULL,
+    checksum bytea NOT NULL,
+    applied_at timestamptz NOT NULL DEFAULT now(),
+    PRIMARY KEY (component, version)
+)";
+const TABLE_EXISTS: &str = "SELECT WHERE to_regclass('dujiang_migrations') IS NOT NULL";
+const APPLIED: &str = "SELECT component, version, checksum FROM dujiang_migrations";
+const RECORD: &str = "INSERT INTO dujiang_migrations (component, version, checksum) VALUES ($1, $2, $3)";
+
+/// Applies pending migrations. An advisory lock serializes concurrent instances. After an error, drop the session.
+pub(crate) async fn migrate(
+    session: &Session,
+    epoch: Epoch,
+    app: &[Migration],
+) -> Result<(), MigrationError> {
+    let has_table = !session.query(BoundStatement::new(TABLE_EXISTS, &[])).await?.is_empty();
+    if has_table && pending(session, app).await?.is_empty() {
+        return Ok(());
+    }
+    // A schema change may take longer than a request's statement.
+    let begin = format!(
+        "BEGIN; SELECT dujiang.enter({epoch}); SET LOCAL statement_timeout = 0; SET LOCAL lock_timeout = '30s'; \
+         SELECT pg_advisory_xact_lock(1684826985, 1); {TABLE}"
+    );
+    session.batch(&begin).await?;
+    // Read again under the lock.
+    for Migration { component, version, sql } in pending(session, app).await? {
+        session.batch(sql).await?;
+        session.query(BoundStatement::new(RECORD, &[&component, &version, &checksum(sql)])).await?;
+        tracing::info!(component, version, "migration applied");
+    }
+    let warnings = session.warnings();
+    let (commit, replicated) = session.commit_verified().await;
+    commit.map_err(Failure::at_commit)?;
+    replicated.map_err(Failure::unreplicated)?;
+    if session.warnings() != warnings {
+        return Err(Failure::Unknown { reason: "the migration's commit is local only", source: None }.into());
+    }
+    Ok(())
+}
+
+/// Verifies the applied migrations and returns the others. Migrations known only to a newer release are ignored.
+async fn pending(session: &Session, app: &[Migration]) -> Result<Vec<Migration>, MigrationError> {
+    let mut pending = [SDK, app].concat();
+    for row in session.query(BoundStatement::new(APPLIED, &[])).await? {
+        let applied: (&str, i32) = (row.try_get(0)?, row.try_get(1)?);
+        if let Some(index) =
+            pending.iter().position(|migration| (migration.component, migration.version) == applied)
+        {
+            let Migration { component, version, sql } = pending.remove(index);
+            if row.try_get::<_, &[u8]>(2)? != checksum(sql) {
+                return Err(MigrationError::Edited { component, version });
+            }
+        }
+    }
+    Ok(pending)
+}
+
+fn checksum(sql: &str) -> Vec<u8> {
+    Sha256::digest(sql).to_vec()
+}

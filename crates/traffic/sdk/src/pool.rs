@@ -1,0 +1,275 @@
+//! Per-unit PostgreSQL connection pool with slow start.
+
+use std::ops::Deref;
+use std::pin::pin;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use deadpool::Runtime;
+use deadpool::managed::{
+    self, Metrics, Object, PoolError, QueueMode, RecycleError, RecycleResult, TimeoutType, Timeouts,
+};
+use dujiang_api::Code;
+use dujiang_api::units_file::LocalUnit;
+use dujiang_pki::PlatformSecret;
+use dujiang_pki::postgres::Tls;
+use dujiang_service::lock;
+use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::time::timeout;
+use tokio_postgres::Config;
+
+use crate::failure::Failure;
+use crate::session::Session;
+
+/// Sessions per unit and process. Enough for thousands of synchronous commits per second; more would slow
+/// PostgreSQL down.
+pub const SESSIONS_MAX: usize = 24;
+/// Initial limit, also after a lost connection. A cutover releases all held requests at once, and a few
+/// sessions serve them faster than opening one for each.
+const SESSIONS_INITIAL: usize = 4;
+/// Minimum time between limit increases; longer than connecting and preparing statements.
+const GROW_INTERVAL: Duration = Duration::from_millis(50);
+/// A request that waits this long raises the limit, because all sessions may be stuck in a commit.
+const GROW_AFTER: Duration = Duration::from_millis(200);
+/// Timeout for acquiring a session.
+const WAIT_MAX: Duration = Duration::from_secs(2);
+/// TCP connect timeout within a data center.
+const TCP_CONNECT_MAX: Duration = Duration::from_secs(2);
+/// Timeout including TLS and SCRAM, which are slow when a whole pool reconnects after a failover.
+const CONNECT_MAX: Duration = Duration::from_secs(5);
+/// Unacknowledged data for this long means that the peer's machine is gone.
+const TCP_USER_TIMEOUT: Duration = Duration::from_secs(5);
+const KEEPALIVE_IDLE: Duration = Duration::from_secs(5);
+const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
+const KEEPALIVE_RETRIES: u32 = 3;
+/// Session settings. `statement_timeout` does not cancel the wait for the sync set, because PostgreSQL
+/// disarms it before commit. Sequential scans are disabled because a plan cached for a small table is kept as
+/// the table grows.
+const SETTINGS: &str = "-c statement_timeout=5s -c lock_timeout=2s -c idle_in_transaction_session_timeout=10s \
+    -c enable_seqscan=off -c jit=off -c default_transaction_read_only=off \
+    -c default_transaction_isolation=read\\ committed";
+
+/// Sessions to the local replica of one unit. Cheap to clone.
+#[derive(Clone)]
+pub(crate) struct Pool {
+    sessions: managed::Pool<SessionManager>,
+    limiter: Arc<SlowStart>,
+}
+
+/// A session that returns to the pool on drop.
+pub(crate) struct PooledSession {
+    session: Object<SessionManager>,
+    _permit: OwnedSemaphorePermit,
+}
+
+impl PooledSession {
+    /// Detaches the session from the pool, so that dropping it closes it.
+    pub(crate) fn take(self) -> Session {
+        Object::take(self.session)
+    }
+}
+
+impl Deref for PooledSession {
+    type Target = Session;
+
+    fn deref(&self) -> &Session {
+        &self.session
+    }
+}
+
+/// Concurrency limit that grows while the pool is saturated.
+struct SlowStart(Mutex<Window>);
+
+struct Window {
+    semaphore: Arc<Semaphore>,
+    granted: usize,
+    grown_at: Instant,
+}
+
+impl Window {
+    fn initial() -> Self {
+        let semaphore = Arc::new(Semaphore::new(SESSIONS_INITIAL));
+        Self { semaphore, granted: SESSIONS_INITIAL, grown_at: Instant::now() }
+    }
+}
+
+impl SlowStart {
+    fn semaphore(&self) -> Arc<Semaphore> {
+        Arc::clone(&lock(&self.0).semaphore)
+    }
+
+    /// Acquires a permit, or returns `None` on timeout.
+    async fn acquire(&self) -> Option<OwnedSemaphorePermit> {
+        let mut permit = pin!(self.semaphore().acquire_owned());
+        if let Ok(result) = timeout(GROW_AFTER, &mut permit).await {
+            return result.ok();
+        }
+        self.grow();
+        timeout(WAIT_MAX, permit).await.ok()?.ok()
+    }
+
+    /// Raises the limit by one if no permit is free, at most once per interval.
+    fn grow(&self) {
+        let mut window = lock(&self.0);
+        let due = window.semaphore.available_permits() == 0 && window.grown_at.elapsed() >= GROW_INTERVAL;
+        if window.granted < SESSIONS_MAX && due {
+            window.granted += 1;
+            window.grown_at = Instant::now();
+            window.semaphore.add_permits(1);
+        }
+    }
+
+    /// Restores the initial limit. Current waiters keep the old semaphore.
+    fn reset(&self) {
+        let mut window = lock(&self.0);
+        if window.granted > SESSIONS_INITIAL {
+            *window = Window::initial();
+        }
+    }
+}
+
+pub(crate) struct SessionManager {
+    config: Config,
+    tls: Tls,
+    limiter: Arc<SlowStart>,
+}
+
+impl managed::Manager for SessionManager {
+    type Type = Session;
+    type Error = tokio_postgres::Error;
+
+    async fn create(&self) -> Result<Session, tokio_postgres::Error> {
+        // Boxed: connecting is rare, and its large future would be part of every request's.
+        Box::pin(Session::connect(&self.config, &self.tls)).await
+    }
+
+    async fn recycle(&self, session: &mut Session, _: &Metrics) -> RecycleResult<tokio_postgres::Error> {
+        // No health check: a dead session fails at BEGIN, which is retried.
+        if session.is_closed() {
+            self.limiter.reset();
+            return Err(RecycleError::message("closed"));
+        }
+        Ok(())
+    }
+}
+
+impl Pool {
+    pub(crate) fn new(entry: &LocalUnit, secret: &PlatformSecret, tls: Tls, application_name: &str) -> Self {
+        let mut config = Config::new();
+        config
+            .host(&entry.host)
+            .port(entry.port)
+            .dbname(&entry.database)
+            .user(&entry.role)
+            .password(secret.password(&entry.unit, &entry.role))
+            .application_name(application_name)
+            .options(SETTINGS)
+            .connect_timeout(TCP_CONNECT_MAX)
+            .tcp_user_timeout(TCP_USER_TIMEOUT)
+            .keepalives(true)
+            .keepalives_idle(KEEPALIVE_IDLE)
+            .keepalives_interval(KEEPALIVE_INTERVAL)
+            .keepalives_retries(KEEPALIVE_RETRIES);
+        let timeouts =
+            Timeouts { wait: Some(WAIT_MAX), create: Some(CONNECT_MAX), recycle: Some(CONNECT_MAX) };
+        let limiter = Arc::new(SlowStart(Mutex::new(Window::initial())));
+        let sessions = managed::Pool::builder(SessionManager { config, tls, limiter: Arc::clone(&limiter) })
+            .max_size(SESSIONS_MAX)
+            .timeouts(timeouts)
+            .queue_mode(QueueMode::Lifo)
+            .runtime(Runtime::Tokio1)
+            .build()
+            .unwrap_or_else(|_| unreachable!("a runtime is configured"));
+        Self { sessions, limiter }
+    }
+
+    /// Acquires a session.
+    pub(crate) async fn get(&self) -> Result<PooledSession, Failure> {
+        let in_use =
+            || Failure::not_executed(Code::Overloaded, "every session to the unit's database is in use");
+        let permit = self.limiter.acquire().await.ok_or_else(in_use)?;
+        let session = self.sessions.get().await.map_err(|error| match error {
+            PoolError::Timeout(TimeoutType::Wait) => in_use(),
+            PoolError::Backend(error) => not_connected(error),
+            _ => Failure::unavailable("timed out connecting to the database", None),
+        })?;
+        if Object::metrics(&session).recycle_count > 0 {
+            self.limiter.grow();
+        }
+        Ok(PooledSession { session, _permit: permit })
+    }
+
+    /// Opens a long-lived session outside the pool.
+    pub(crate) async fn dedicated(&self) -> Result<Session, Failure> {
+        let SessionManager { config, tls, .. } = self.sessions.manager();
+        let connect = Box::pin(Session::connect(config, tls));
+        match tokio::time::timeout(CONNECT_MAX, connect).await {
+            Ok(session) => session.map_err(not_connected),
+            Err(_) => Err(Failure::unavailable("timed out connecting to the database", None)),
+        }
+    }
+
+    /// Drops idle sessions and hands out no more.
+    pub(crate) fn close(&self) {
+        self.sessions.close();
+    }
+}
+
+/// Classifies a connect error; the request was not executed.
+fn not_connected(error: tokio_postgres::Error) -> Failure {
+    match Failure::before_commit(error) {
+        Failure::Internal { source, .. } => {
+            Failure::unavailable("the unit's database cannot be reached", source)
+        }
+        classified => classified,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn granted(limiter: &SlowStart) -> usize {
+        limiter.0.lock().unwrap().granted
+    }
+
+    fn expire_interval(limiter: &SlowStart) {
+        limiter.0.lock().unwrap().grown_at = Instant::now().checked_sub(GROW_INTERVAL).unwrap();
+    }
+
+    #[tokio::test]
+    async fn grows_when_saturated_and_resets() {
+        let limiter = SlowStart(Mutex::new(Window::initial()));
+        let mut held = vec![limiter.acquire().await.unwrap()];
+        expire_interval(&limiter);
+        limiter.grow();
+        assert_eq!(granted(&limiter), SESSIONS_INITIAL, "others are free");
+        while held.len() < SESSIONS_INITIAL {
+            held.push(limiter.acquire().await.unwrap());
+        }
+        for limit in SESSIONS_INITIAL + 1..=SESSIONS_MAX {
+            expire_interval(&limiter);
+            limiter.grow();
+            limiter.grow();
+            assert_eq!(granted(&limiter), limit, "one increase per interval");
+            held.push(limiter.acquire().await.unwrap());
+        }
+        expire_interval(&limiter);
+        limiter.grow();
+        assert_eq!(granted(&limiter), SESSIONS_MAX);
+        limiter.reset();
+        assert_eq!(granted(&limiter), SESSIONS_INITIAL);
+        assert!(limiter.acquire().await.is_some(), "old permits do not count after a reset");
+    }
+
+    #[tokio::test]
+    async fn grows_when_sessions_are_stuck() {
+        let limiter = SlowStart(Mutex::new(Window::initial()));
+        let mut stuck = Vec::new();
+        for _ in 0..SESSIONS_INITIAL {
+            stuck.push(limiter.acquire().await.unwrap());
+        }
+        assert!(limiter.acquire().await.is_some());
+        assert_eq!(granted(&limiter), SESSIONS_INITIAL + 1);
+    }
+}

@@ -1,0 +1,266 @@
+//! The application's HTTP server: standard endpoints, middleware, limits and graceful shutdown.
+
+use std::net::SocketAddr;
+use std::panic::AssertUnwindSafe;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use axum::extract::{MatchedPath, Request, State};
+use axum::middleware::{Next, from_fn_with_state};
+use axum::response::{IntoResponse, Response};
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use dujiang_api::Code;
+use dujiang_pki::{Acceptor, AllowedPeers, Identity, Peer, Role, TlsListener};
+use dujiang_service::http::{Limits, Server as HttpServer};
+use dujiang_service::metrics::MEDIA_TYPE;
+use futures_util::FutureExt;
+use http::header::CONTENT_TYPE;
+use http::{Extensions, Method, StatusCode};
+use tokio::net::TcpListener;
+use tokio::sync::Semaphore;
+use tokio::task::JoinSet;
+
+use crate::application::Application;
+use crate::background::supervise;
+use crate::bearer::CallerName;
+use crate::context::{InstanceContext, LayerState, authenticate, enter};
+use crate::failure::Failure;
+use crate::inbox;
+use crate::metrics::{Metrics, RequestLabels};
+use crate::problem::Rejection;
+use crate::relay::http_client;
+use crate::startup::{Options, StartError, open_units};
+use crate::units::Units;
+
+/// Concurrent requests, most of which wait for a database session.
+const REQUESTS_MAX: usize = 2_048;
+/// Concurrent requests to instance routes, each of which may fan out to every unit.
+const INSTANCE_REQUESTS_MAX: usize = 64;
+const LIMITS: Limits = Limits {
+    // Sized for the gateways' connection pools.
+    connections: 4_096,
+    // Longer than the gateway's idle timeout, so that a request never races with our close.
+    header_timeout: Duration::from_secs(75),
+    header_bytes: 32 << 10,
+    max_age: None,
+    drain_timeout: Duration::from_secs(10),
+};
+/// Backstop, longer than all inner timeouts combined.
+const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);
+
+/// Route of messages between units. They are authenticated by their signature, which no token replaces.
+const MESSAGES: &str = "/v1/messages/{to}";
+
+/// An instance that is bound and not running yet.
+pub struct Server<A> {
+    app: Arc<A>,
+    listener: TlsListener,
+    address: SocketAddr,
+    state: LayerState,
+    http: reqwest::Client,
+}
+
+impl<A: Application> Server<A> {
+    /// Reads secret and units file and binds the address.
+    pub async fn bind(app: A, options: &Options) -> Result<Self, StartError> {
+        let identity = Identity::from_file(&options.identity)?;
+        let dc = identity.name().dc().ok_or_else(|| StartError::NoDataCenter(identity.name().clone()))?;
+        let units = open_units(A::NAME, &options.units, &options.secret, &identity)?;
+        let listen_error = |source| StartError::Listen { address: options.listen, source };
+        let listener = TcpListener::bind(options.listen).await.map_err(listen_error)?;
+        let address = listener.local_addr().map_err(listen_error)?;
+        // The local gateway, the agent (readiness probes) and the telemetry collector (metrics only).
+        let callers = AllowedPeers::roles(&[Role::Gateway, Role::Agent, Role::Telemetry]).within(dc);
+        let listener = TlsListener::mutual(listener, Acceptor::new(&identity, callers)?).with_uds();
+        let state = LayerState {
+            units,
+            metrics: Arc::new(Metrics::new(|metrics| app.register(metrics))),
+            key_lookup_sql: A::KEY_LOOKUP_SQL,
+        };
+        let http = http_client(&identity, dc)?;
+        Ok(Self { app: Arc::new(app), listener, address, state, http })
+    }
+
+    /// The bound address.
+    pub fn address(&self) -> SocketAddr {
+        self.address
+    }
+
+    /// Serves until `shutdown` resolves, then drains in-flight requests.
+    pub async fn run(self, shutdown: impl Future<Output = ()>) {
+        let stopping = Arc::new(AtomicBool::new(false));
+        let requests = router(&self.app, &self.state, &self.http, &stopping);
+        let metrics = metrics_router(&self.state.metrics).fallback(|| async {
+            Rejection::new(Code::Forbidden, "the telemetry collector may only access /metrics")
+        });
+        let select_router = move |extensions: &mut Extensions| {
+            let role = extensions.get::<Peer>().map(|peer| peer.name.role());
+            // Saves copying them into every request.
+            extensions.clear();
+            if role == Some(Role::Telemetry) { metrics.clone() } else { requests.clone() }
+        };
+        let shutdown = async {
+            shutdown.await;
+            stopping.store(true, Ordering::Release);
+        };
+        // Dropping this future aborts the background tasks.
+        let mut background = JoinSet::new();
+        background.spawn(supervise(self.app, self.state, self.http));
+        HttpServer::per_connection(select_router, LIMITS).serve(self.listener, shutdown).await;
+    }
+}
+
+/// State of the middleware for unit routes.
+struct UnitLayer {
+    state: LayerState,
+    permits: Semaphore,
+    /// Present if the application requires tokens.
+    caller: Option<CallerName>,
+}
+
+/// State of the middleware for instance routes.
+struct InstanceLayer {
+    units: Units,
+    gateway: reqwest::Client,
+    permits: Semaphore,
+    caller: CallerName,
+}
+
+fn router<A: Application>(
+    app: &Arc<A>,
+    state: &LayerState,
+    gateway: &reqwest::Client,
+    stopping: &Arc<AtomicBool>,
+) -> Router {
+    let messages = Router::new().route(MESSAGES, post(inbox::receive::<A>)).with_state(Arc::clone(app));
+    let document = Arc::new(app.openapi());
+    let stopping = Arc::clone(stopping);
+    let caller = A::REQUIRES_TOKEN.then_some(A::caller as CallerName);
+    let layer = Arc::new(UnitLayer { caller, state: state.clone(), permits: Semaphore::new(REQUESTS_MAX) });
+    let not_allowed =
+        || async { Rejection::new(Code::MethodNotAllowed, "see /openapi.json for the supported methods") };
+    // Has its own limit, because these handlers may wait for unit routes of this same instance.
+    let instance_layer = Arc::new(InstanceLayer {
+        units: state.units.clone(),
+        gateway: gateway.clone(),
+        permits: Semaphore::new(INSTANCE_REQUESTS_MAX),
+        caller: A::caller,
+    });
+    let instance_routes =
+        app.instance_routes().layer(from_fn_with_state(instance_layer, instance_middleware));
+    // A single layer, because each layer clones its inner service per request.
+    let unit_routes = app
+        .unit_routes()
+        .merge(messages)
+        .method_not_allowed_fallback(not_allowed)
+        .layer(from_fn_with_state(layer, unit_middleware));
+    Router::new()
+        .route("/healthz", get(|| async { Json(serde_json::json!({"healthy": true})) }))
+        .route("/readyz", get(move || async move { ready(&stopping) }))
+        .merge(metrics_router(&state.metrics))
+        .merge(instance_routes)
+        .route("/openapi.json", get(move || async move { Json((*document).clone()) }))
+        .method_not_allowed_fallback(not_allowed)
+        .fallback(|| async {
+            Rejection::new(Code::RouteUnknown, "see /openapi.json for the available routes")
+        })
+        .layer(from_fn_with_state(Arc::clone(&state.metrics), metrics_middleware))
+        .merge(unit_routes)
+        // Builds the handlers once instead of per request.
+        .with_state(())
+}
+
+fn metrics_router(metrics: &Arc<Metrics>) -> Router {
+    let metrics = Arc::clone(metrics);
+    Router::new().route("/metrics", get(move || async move { scrape(&metrics) }))
+}
+
+fn ready(stopping: &AtomicBool) -> Response {
+    // Startup has completed if this handler runs.
+    let ready = !stopping.load(Ordering::Acquire);
+    let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };
+    (status, Json(serde_json::json!({"ready": ready}))).into_response()
+}
+
+fn scrape(metrics: &Metrics) -> Response {
+    ([(CONTENT_TYPE, MEDIA_TYPE)], metrics.text()).into_response()
+}
+
+async fn metrics_middleware(State(metrics): State<Arc<Metrics>>, request: Request, next: Next) -> Response {
+    instrumented(&metrics, request, async |request| next.run(request).await).await
+}
+
+async fn instance_middleware(
+    State(layer): State<Arc<InstanceLayer>>,
+    mut request: Request,
+    next: Next,
+) -> Result<Response, Rejection> {
+    let claims = authenticate(&layer.units, request.headers(), layer.caller)?;
+    let context = InstanceContext { claims, units: layer.units.clone(), gateway: layer.gateway.clone() };
+    request.extensions_mut().insert(context);
+    Ok(bounded(&layer.permits, request, async |request| next.run(request).await).await)
+}
+
+/// The concurrency limit excludes health checks, so that they succeed under overload.
+async fn unit_middleware(State(layer): State<Arc<UnitLayer>>, request: Request, next: Next) -> Response {
+    let is_message = request.extensions().get::<MatchedPath>().is_some_and(|path| path.as_str() == MESSAGES);
+    let caller = layer.caller.filter(|_| !is_message);
+    let serve = async |request| match enter(&layer.state, caller, request, next).await {
+        Ok(response) => response,
+        Err(rejection) => rejection.into_response(),
+    };
+    instrumented(&layer.state.metrics, request, async |request| bounded(&layer.permits, request, serve).await)
+        .await
+}
+
+/// Records metrics and converts a panic into a 500 response.
+async fn instrumented(
+    metrics: &Metrics,
+    request: Request,
+    serve: impl AsyncFnOnce(Request) -> Response,
+) -> Response {
+    let start = Instant::now();
+    let route = request.extensions().get::<MatchedPath>().map_or("none", MatchedPath::as_str).to_owned();
+    let method = method_label(request.method());
+    let result = AssertUnwindSafe(serve(request)).catch_unwind().await;
+    let response = result.unwrap_or_else(|_| {
+        // The panic hook has logged the details. A commit may have been in flight.
+        Rejection::new(Code::Internal, "the outcome is not known").into_response()
+    });
+    metrics.seconds.observe(start.elapsed().as_secs_f64());
+    let labels = RequestLabels { method, route, status: response.status().as_u16() };
+    metrics.requests.get_or_create(&labels).inc();
+    response
+}
+
+/// Maps non-standard methods to one label value, to bound cardinality.
+fn method_label(method: &Method) -> &'static str {
+    match *method {
+        Method::GET => "GET",
+        Method::POST => "POST",
+        Method::PUT => "PUT",
+        Method::DELETE => "DELETE",
+        Method::HEAD => "HEAD",
+        Method::PATCH => "PATCH",
+        _ => "other",
+    }
+}
+
+/// Applies the concurrency limit and the request timeout.
+async fn bounded(
+    permits: &Semaphore,
+    request: Request,
+    serve: impl AsyncFnOnce(Request) -> Response,
+) -> Response {
+    let Ok(_permit) = permits.try_acquire() else {
+        let failure = Failure::not_executed(Code::Overloaded, "the instance is at its concurrency limit");
+        return Rejection::from(failure).into_response();
+    };
+    let write = request.method() != Method::GET;
+    tokio::time::timeout(REQUEST_TIME_MAX, serve(request)).await.unwrap_or_else(|_| {
+        let code = if write { Code::OutcomeUnknown } else { Code::Overloaded };
+        Rejection::new(code, "the request took too long").into_response()
+    })
+}

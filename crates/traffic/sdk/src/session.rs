@@ -1,0 +1,136 @@
+//! A database session with a prepared statement cache and a count of server warnings.
+
+use std::collections::HashMap;
+use std::future::poll_fn;
+use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
+
+use dujiang_pki::postgres::{Connection, Tls};
+use dujiang_service::lock;
+use futures_util::future::join_all;
+use tokio::task::JoinHandle;
+use tokio_postgres::error::Severity;
+use tokio_postgres::types::ToSql;
+use tokio_postgres::{AsyncMessage, Client, Config, Error, Row, Statement};
+
+/// One statement with its parameters.
+pub struct BoundStatement<'a> {
+    /// The statement. Static, because statements are prepared once per session and kept.
+    pub(crate) sql: &'static str,
+    /// Its parameters.
+    pub(crate) params: Vec<&'a (dyn ToSql + Sync)>,
+}
+
+impl<'a> BoundStatement<'a> {
+    /// A statement with its parameters.
+    pub fn new(sql: &'static str, params: &[&'a (dyn ToSql + Sync)]) -> Self {
+        Self { sql, params: params.to_vec() }
+    }
+}
+
+/// A connection.
+pub(crate) struct Session {
+    client: Client,
+    warnings: Arc<AtomicU64>,
+    // Bounded by the number of statements in the program's text.
+    statements: Mutex<HashMap<&'static str, Statement>>,
+    driver: JoinHandle<()>,
+}
+
+impl Drop for Session {
+    fn drop(&mut self) {
+        // Closes the socket at once; the server rolls back what was not committed.
+        self.driver.abort();
+    }
+}
+
+impl Session {
+    pub(crate) async fn connect(config: &Config, tls: &Tls) -> Result<Self, Error> {
+        let (client, connection) = dujiang_pki::postgres::connect(config, tls).await?;
+        let warnings = Arc::new(AtomicU64::new(0));
+        let driver = tokio::spawn(drive(connection, Arc::clone(&warnings)));
+        Ok(Self { client, warnings, statements: Mutex::default(), driver })
+    }
+
+    pub(crate) fn is_closed(&self) -> bool {
+        self.client.is_closed()
+    }
+
+    /// Number of warnings received. The protocol orders a statement's warnings before its result.
+    pub(crate) fn warnings(&self) -> u64 {
+        self.warnings.load(Ordering::Acquire)
+    }
+
+    /// Runs SQL without parameters in one round trip.
+    pub(crate) async fn batch(&self, sql: &str) -> Result<(), Error> {
+        self.client.batch_execute(sql).await
+    }
+
+    /// Commits a write between the fence's two checks, in one round trip. Returns the result of the commit and the
+    /// result of the replication check.
+    ///
+    /// Deferred triggers run first, so they cannot change a setting after it was checked. The second check is a separate
+    /// protocol message because a backend applies a configuration reload only between messages.
+    pub(crate) async fn commit_verified(&self) -> (Result<(), Error>, Result<(), Error>) {
+        tokio::join!(
+            self.batch("SET CONSTRAINTS ALL IMMEDIATE; SELECT dujiang.before_commit(); COMMIT"),
+            self.batch("SELECT dujiang.after_commit()")
+        )
+    }
+
+    pub(crate) async fn prepare(&self, sql: &'static str) -> Result<Statement, Error> {
+        let existing = lock(&self.statements).get(sql).cloned();
+        if let Some(statement) = existing {
+            return Ok(statement);
+        }
+        let statement = self.client.prepare(sql).await?;
+        lock(&self.statements).insert(sql, statement.clone());
+        Ok(statement)
+    }
+
+    pub(crate) async fn query(&self, call: BoundStatement<'_>) -> Result<Vec<Row>, Error> {
+        let statement = self.prepare(call.sql).await?;
+        self.client.query(&statement, &call.params).await
+    }
+
+    /// Prepares the statements, using the cache.
+    pub(crate) async fn prepare_all(&self, calls: &[BoundStatement<'_>]) -> Result<Vec<Statement>, Error> {
+        let mut statements = Vec::with_capacity(calls.len());
+        for call in calls {
+            statements.push(self.prepare(call.sql).await?);
+        }
+        Ok(statements)
+    }
+
+    /// Executes the statements in order, pipelined.
+    pub(crate) async fn pipeline(
+        &self,
+        statements: &[Statement],
+        calls: &[BoundStatement<'_>],
+    ) -> Vec<Result<Vec<Row>, Error>> {
+        join_all(statements.iter().zip(calls).map(|(s, call)| self.client.query(s, &call.params))).await
+    }
+}
+
+async fn drive(mut connection: Connection, warnings: Arc<AtomicU64>) {
+    while let Some(message) = poll_fn(|cx| connection.poll_message(cx)).await {
+        match message {
+            Ok(AsyncMessage::Notice(notice)) => {
+                // An unknown severity counts as a warning, which errs towards an unknown outcome.
+                if matches!(notice.parsed_severity(), None | Some(Severity::Warning)) {
+                    warnings.fetch_add(1, Ordering::Release);
+                    tracing::warn!(
+                        code = notice.code().code(),
+                        message = notice.message(),
+                        "database warning"
+                    );
+                }
+            }
+            Ok(_) => {}
+            Err(error) => {
+                tracing::debug!(%error, "database connection ended");
+                return;
+            }
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! An instance's options, and loading of the files that the agent provides.
+
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
+
+use dujiang_pki::postgres::Tls;
+use dujiang_pki::{Identity, PlatformSecret, SpiffeId};
+
+use crate::units::{Units, UnitsError};
+
+/// Instance configuration.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// Listen address.
+    pub listen: SocketAddr,
+    /// The units file.
+    pub units: PathBuf,
+    /// File with the platform's secret.
+    pub secret: PathBuf,
+    /// File with the instance's identity.
+    pub identity: PathBuf,
+}
+
+/// Failure to start an instance.
+#[derive(Debug, thiserror::Error)]
+pub enum StartError {
+    /// The secret cannot be read.
+    #[error("cannot read the secret's file {path}")]
+    Secret {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        #[source]
+        source: std::io::Error,
+    },
+    /// The units file cannot be used.
+    #[error(transparent)]
+    Units(#[from] UnitsError),
+    /// An applied migration has been edited.
+    #[error("{0}")]
+    Migration(String),
+    /// The address cannot be bound.
+    #[error("cannot listen on {address}")]
+    Listen {
+        /// The address.
+        address: SocketAddr,
+        /// The cause.
+        #[source]
+        source: std::io::Error,
+    },
+    /// The certificate or key is invalid.
+    #[error("cannot configure TLS")]
+    Identity(#[from] dujiang_pki::Error),
+    /// The certificate names no data center.
+    #[error("the identity {0} belongs to no data center")]
+    NoDataCenter(SpiffeId),
+    /// Building the HTTP client failed.
+    #[error("cannot build an HTTP client")]
+    Client(#[from] reqwest::Error),
+}
+
+/// Loads the units file and the database credentials.
+pub(crate) fn open_units(
+    application: &str,
+    units: &Path,
+    secret: &Path,
+    identity: &Identity,
+) -> Result<Units, StartError> {
+    let unreadable = |source| StartError::Secret { path: secret.to_owned(), source };
+    let secret = PlatformSecret::read(secret).map_err(unreadable)?;
+    let dc = identity.name().dc().ok_or_else(|| StartError::NoDataCenter(identity.name().clone()))?;
+    // PostgreSQL requires the certificate's name to match the role.
+    let role = identity.name().subject().unwrap_or(application);
+    Ok(Units::open(units, secret, Tls::new(identity, dc)?, role, application)?)
+}

@@ -1,0 +1,347 @@
+//! Fenced transactions, whose commit succeeds only when it is known to be replicated.
+
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use dujiang_api::Epoch;
+use tokio::sync::Notify;
+use tokio_postgres::Row;
+use tokio_postgres::error::SqlState;
+use tokio_postgres::types::ToSql;
+
+use crate::failure::Failure;
+use crate::metrics::Metrics;
+use crate::pool::PooledSession;
+use crate::session::BoundStatement;
+use crate::trace::{Trace, record_span};
+use crate::units::Unit;
+
+/// Maximum wait for the sync set; longer than a failover. After it the outcome is unknown.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+/// Timeout for all statements before the commit.
+pub(crate) const BODY_TIMEOUT: Duration = Duration::from_secs(8);
+/// After a database restart every pooled session may be dead, so try one more than the pool holds.
+const SESSIONS_TRIED_MAX: usize = crate::pool::SESSIONS_MAX + 1;
+/// Retries after a deadlock or conflict.
+pub(crate) const RETRIES_MAX: u32 = 5;
+/// Step of the linear retry backoff.
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(5);
+/// Characters of SQL quoted in error messages.
+const EXCERPT_CHARS: usize = 60;
+
+/// The statements of a transaction. It may be retried, so it must have no other side effects.
+pub trait TransactionBody: Send + Sync {
+    /// The result.
+    type Output: Send;
+    /// Executes the statements. An error rolls them back.
+    fn run(&self, tx: &Transaction) -> impl Future<Output = Result<Self::Output, Failure>> + Send;
+}
+
+/// Transaction access mode.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// Read-only snapshot.
+    Read,
+    Write,
+}
+
+/// An open transaction. Dropping it closes the session, which rolls it back.
+pub struct Transaction {
+    session: Option<PooledSession>,
+    mode: Mode,
+    /// A statement failed or was cancelled. COMMIT would then roll back but report success.
+    broken: AtomicBool,
+    wake_wanted: AtomicBool,
+    wake: Arc<Notify>,
+}
+
+/// SQL that prefixes `application_name` with the first sampled trace ID, so that PostgreSQL's log includes
+/// it. Empty for unsampled requests, to save two parameter status messages. Unlike `SET`, `set_config` is
+/// normalized by `pg_stat_statements`.
+fn trace_tag_sql() -> String {
+    let name = |trace: Trace| {
+        let id = trace.id();
+        format!("set_config('application_name', '{id} ' || current_setting('application_name'), true), ")
+    };
+    Trace::current().map(name).unwrap_or_default()
+}
+
+/// The start of a statement, on one line.
+fn excerpt(sql: &str) -> String {
+    let words: Vec<&str> = sql.split_whitespace().collect();
+    words.join(" ").chars().take(EXCERPT_CHARS).collect()
+}
+
+/// Marks the transaction as broken on drop, unless disarmed.
+struct StatementGuard<'a>(&'a AtomicBool);
+
+impl Drop for StatementGuard<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Release);
+    }
+}
+
+impl StatementGuard<'_> {
+    fn disarm(self) {
+        std::mem::forget(self);
+    }
+}
+
+impl Drop for Transaction {
+    fn drop(&mut self) {
+        if let Some(session) = self.session.take() {
+            drop(session.take());
+        }
+    }
+}
+
+impl Transaction {
+    /// Begins under the epoch, pipelined with the `opening` statements, and returns their rows.
+    pub(crate) async fn begin(
+        unit: &Unit,
+        epoch: Epoch,
+        mode: Mode,
+        opening: &[BoundStatement<'_>],
+    ) -> Result<(Self, Vec<Vec<Row>>), Failure> {
+        let mut attempts = 1;
+        loop {
+            match Self::begin_once(unit, epoch, mode, opening).await {
+                Err(failure) if failure.is_broken_connection() && attempts < SESSIONS_TRIED_MAX => {
+                    attempts += 1;
+                }
+                Err(failure) => {
+                    // Wake the background task in case the schema needs migrating.
+                    if matches!(failure, Failure::NotExecuted { .. }) {
+                        unit.wake.notify_one();
+                    }
+                    return Err(failure);
+                }
+                result => return result,
+            }
+        }
+    }
+
+    async fn begin_once(
+        unit: &Unit,
+        epoch: Epoch,
+        mode: Mode,
+        opening: &[BoundStatement<'_>],
+    ) -> Result<(Self, Vec<Vec<Row>>), Failure> {
+        let start = Instant::now();
+        let session = unit.pool.get().await?;
+        record_span("session", start);
+        let tx = Self {
+            session: Some(session),
+            mode,
+            broken: AtomicBool::new(false),
+            wake_wanted: AtomicBool::new(false),
+            wake: Arc::clone(&unit.wake),
+        };
+        let session = tx.session()?;
+        let statements = session.prepare_all(opening).await?;
+        let read_only = if mode == Mode::Read { " ISOLATION LEVEL REPEATABLE READ READ ONLY" } else { "" };
+        let begin = format!("BEGIN{read_only}; SELECT {}dujiang.enter({epoch})", trace_tag_sql());
+        let (entered, rows) = tokio::join!(session.batch(&begin), session.pipeline(&statements, opening));
+        entered?;
+        let rows = rows.into_iter().collect::<Result<_, _>>()?;
+        Ok((tx, rows))
+    }
+
+    fn session(&self) -> Result<&PooledSession, Failure> {
+        self.session.as_ref().ok_or_else(|| Failure::internal("the transaction has ended"))
+    }
+
+    /// Runs one statement.
+    pub async fn query(
+        &self,
+        sql: &'static str,
+        params: &[&(dyn ToSql + Sync)],
+    ) -> Result<Vec<Row>, Failure> {
+        let pending = StatementGuard(&self.broken);
+        let rows = self.session()?.query(BoundStatement::new(sql, params)).await?;
+        pending.disarm();
+        Ok(rows)
+    }
+
+    /// Runs a statement that returns at most one row.
+    pub async fn query_opt(
+        &self,
+        sql: &'static str,
+        params: &[&(dyn ToSql + Sync)],
+    ) -> Result<Option<Row>, Failure> {
+        let mut rows = self.query(sql, params).await?;
+        if rows.len() > 1 {
+            return Err(Failure::internal(format!("more than one row: {}", excerpt(sql))));
+        }
+        Ok(rows.pop())
+    }
+
+    /// Runs a statement that returns exactly one row; any other count is an internal error.
+    pub async fn query_one(&self, sql: &'static str, params: &[&(dyn ToSql + Sync)]) -> Result<Row, Failure> {
+        let row = self.query_opt(sql, params).await?;
+        row.ok_or_else(|| Failure::internal(format!("no row: {}", excerpt(sql))))
+    }
+
+    /// Pipelines the statements and returns the rows of each. Any failure fails the transaction.
+    pub async fn batch<const N: usize>(
+        &self,
+        calls: &[BoundStatement<'_>; N],
+    ) -> Result<[Vec<Row>; N], Failure> {
+        let rows = self.pipeline(calls).await?;
+        rows.try_into().map_err(|_| Failure::internal("a statement returned no result"))
+    }
+
+    /// Pipelines the statements and discards their rows.
+    pub async fn write_all(&self, calls: &[BoundStatement<'_>]) -> Result<(), Failure> {
+        self.pipeline(calls).await.map(drop)
+    }
+
+    async fn pipeline(&self, calls: &[BoundStatement<'_>]) -> Result<Vec<Vec<Row>>, Failure> {
+        let pending = StatementGuard(&self.broken);
+        let session = self.session()?;
+        let statements = session.prepare_all(calls).await?;
+        let results = session.pipeline(&statements, calls).await;
+        let rows = results.into_iter().collect::<Result<_, _>>()?;
+        pending.disarm();
+        Ok(rows)
+    }
+
+    /// Rolls back to the savepoint of an idempotent write, which also clears failed statements.
+    pub(crate) async fn rollback_to_savepoint(&self) -> Result<(), Failure> {
+        let pending = StatementGuard(&self.broken);
+        self.session()?.batch("ROLLBACK TO SAVEPOINT work").await?;
+        pending.disarm();
+        self.broken.store(false, Ordering::Release);
+        self.wake_wanted.store(false, Ordering::Release);
+        Ok(())
+    }
+
+    pub(crate) fn wake_relay_after_commit(&self) {
+        self.wake_wanted.store(true, Ordering::Release);
+    }
+
+    /// Sends the last statements and COMMIT in one round trip.
+    ///
+    /// Success is only claimed if every statement succeeded, COMMIT succeeded, and the server gave no warning with
+    /// it: a cancelled wait for the sync set is a local commit, reported as success with a warning. A write must
+    /// also pass the replication check, because an override of the sync set ends the wait without any warning.
+    pub(crate) async fn commit(mut self, last: &[BoundStatement<'_>]) -> Result<(), Failure> {
+        if self.broken.load(Ordering::Acquire) {
+            return Err(Failure::internal("cannot commit after an ignored statement error"));
+        }
+        let session = self.session()?;
+        let statements = session.prepare_all(last).await?;
+        let warned_before = session.warnings();
+        let commit = async {
+            match self.mode {
+                Mode::Read => (session.batch("COMMIT").await, Ok(())),
+                Mode::Write => session.commit_verified().await,
+            }
+        };
+        let exchange = async { tokio::join!(session.pipeline(&statements, last), commit) };
+        let start = Instant::now();
+        let result = tokio::time::timeout(COMMIT_TIMEOUT, exchange).await;
+        record_span("commit", start);
+        let Ok((results, (commit, replicated))) = result else {
+            return Err(Failure::Unknown {
+                reason: "the commit was not confirmed by enough replicas in time",
+                source: None,
+            });
+        };
+        let warned = session.warnings() != warned_before;
+        // After a failed statement the server rolls back, or rejects the check that precedes COMMIT.
+        if let Some(error) = results.into_iter().find_map(Result::err) {
+            let aborted =
+                commit.err().is_none_or(|error| error.code() == Some(&SqlState::IN_FAILED_SQL_TRANSACTION));
+            let rolled_back = error.as_db_error().is_some() && aborted;
+            let unknown = |error| Failure::Unknown {
+                reason: "the connection was lost during the commit",
+                source: Some(error),
+            };
+            return Err(if rolled_back { Failure::before_commit(error) } else { unknown(error) });
+        }
+        commit.map_err(Failure::at_commit)?;
+        if warned {
+            return Err(Failure::Unknown {
+                reason: "the commit is local only: the wait for replication was cancelled",
+                source: None,
+            });
+        }
+        replicated.map_err(Failure::unreplicated)?;
+        // The session goes back to the pool.
+        self.session = None;
+        if self.wake_wanted.load(Ordering::Acquire) {
+            self.wake.notify_one();
+        }
+        Ok(())
+    }
+
+    /// Rolls back and returns the session to the pool.
+    pub(crate) async fn rollback(mut self) {
+        let Ok(session) = self.session() else { return };
+        if let Ok(Ok(())) = tokio::time::timeout(BODY_TIMEOUT, session.batch("ROLLBACK")).await {
+            self.session = None;
+        }
+    }
+}
+
+/// Retries `attempt` on conflicts, at most [`RETRIES_MAX`] times.
+pub(crate) async fn with_retries<T, F>(
+    metrics: &Metrics,
+    mut attempt: impl FnMut() -> F,
+) -> Result<T, Failure>
+where
+    F: Future<Output = Result<T, Failure>>,
+{
+    let mut retries = 0;
+    loop {
+        match attempt().await {
+            Err(Failure::Conflict(error)) if retries < RETRIES_MAX => {
+                retries += 1;
+                metrics.retries.inc();
+                tracing::debug!(%error, retries, "retrying the transaction");
+                tokio::time::sleep(RETRY_DELAY * retries).await;
+            }
+            result => return result,
+        }
+    }
+}
+
+/// Applies the timeout before the commit. On expiry nothing is committed, because COMMIT was not sent.
+pub(crate) async fn with_timeout<T>(work: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
+    tokio::time::timeout(BODY_TIMEOUT, work).await.unwrap_or_else(|_| {
+        Err(Failure::not_executed(dujiang_api::Code::Overloaded, "timed out waiting for the database"))
+    })
+}
+
+/// Runs the work in a transaction of its own and commits.
+pub(crate) async fn run<W: TransactionBody>(
+    unit: &Unit,
+    epoch: Epoch,
+    mode: Mode,
+    metrics: &Metrics,
+    work: &W,
+) -> Result<W::Output, Failure> {
+    with_retries(metrics, || async {
+        let (tx, result) = with_timeout(async {
+            let (tx, _) = Transaction::begin(unit, epoch, mode, &[]).await?;
+            let start = Instant::now();
+            let result = work.run(&tx).await;
+            record_span("work", start);
+            Ok((tx, result))
+        })
+        .await?;
+        match result {
+            Ok(output) => {
+                tx.commit(&[]).await?;
+                Ok(output)
+            }
+            Err(failure) => {
+                tx.rollback().await;
+                Err(failure)
+            }
+        }
+    })
+    .await
+}

@@ -1,0 +1,308 @@
+//! Tracks the agent's units file and maintains a connection pool per local replica.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
+
+use dujiang_api::units_file::{LocalUnit, UnitsFile};
+use dujiang_api::{Slot, UnitId};
+use dujiang_pki::PlatformSecret;
+use dujiang_pki::postgres::Tls;
+use dujiang_service::files::FileVersion;
+use dujiang_service::lock;
+use tokio::sync::{Notify, watch};
+
+use crate::bearer::Verifier;
+use crate::pool::Pool;
+
+/// A unit and its sessions.
+pub struct Unit {
+    entry: LocalUnit,
+    pub(crate) pool: Pool,
+    /// Wakes the unit's background task after an outbox write, a missing schema or a move to this data
+    /// center.
+    pub(crate) wake: Arc<Notify>,
+    /// Set if this release's migrations conflict with the database. Requests are then rejected.
+    pub(crate) schema_error: OnceLock<String>,
+}
+
+impl Unit {
+    /// The unit's name.
+    pub fn name(&self) -> &UnitId {
+        &self.entry.unit
+    }
+
+    /// The unit's lowest slot, usable to address messages to it. `None` if it owns no slots.
+    pub fn first_slot(&self) -> Option<Slot> {
+        self.entry.slots.iter().map(|range| range.first).min()
+    }
+
+    /// Whether the units file names this data center as the home.
+    pub(crate) fn is_at_home(&self) -> bool {
+        self.entry.home
+    }
+
+    /// True if the unit owns the slot.
+    pub fn owns(&self, slot: Slot) -> bool {
+        self.entry.slots.iter().any(|range| range.contains(slot))
+    }
+}
+
+/// Failure to load the units file.
+#[derive(Debug, thiserror::Error)]
+pub enum UnitsError {
+    /// The file is unreadable.
+    #[error("cannot read {path}")]
+    Read {
+        /// The file.
+        path: PathBuf,
+        /// The cause.
+        #[source]
+        source: std::io::Error,
+    },
+    /// The content is invalid.
+    #[error("{path} is not a units file")]
+    Malformed {
+        /// The file.
+        path: PathBuf,
+        /// The parse error.
+        #[source]
+        source: serde_json::Error,
+    },
+}
+
+/// The application's units, reloaded when the file changes. Cheap to clone.
+#[derive(Clone)]
+pub struct Units(Arc<Inner>);
+
+struct Inner {
+    path: PathBuf,
+    secret: PlatformSecret,
+    tls: Tls,
+    role: String,
+    application_name: String,
+    table: RwLock<Arc<Table>>,
+    // Version of the last loaded file. The lock also serializes reloads.
+    loaded: Mutex<Option<FileVersion>>,
+    changed: watch::Sender<u64>,
+}
+
+#[derive(Default)]
+struct Table {
+    mesh: String,
+    units: BTreeMap<UnitId, Arc<Unit>>,
+    /// Units of the application without a replica here, each with one of its slots.
+    remote_units: BTreeMap<UnitId, Slot>,
+    verifier: Option<Arc<Verifier>>,
+}
+
+impl Units {
+    /// Loads the units whose database role is `role`. `application_name` labels the sessions in PostgreSQL.
+    pub fn open(
+        path: &Path,
+        secret: PlatformSecret,
+        tls: Tls,
+        role: &str,
+        application_name: &str,
+    ) -> Result<Self, UnitsError> {
+        let units = Self(Arc::new(Inner {
+            path: path.to_owned(),
+            secret,
+            tls,
+            role: role.to_owned(),
+            application_name: application_name.to_owned(),
+            table: RwLock::default(),
+            loaded: Mutex::default(),
+            changed: watch::Sender::new(0),
+        }));
+        units.refresh()?;
+        Ok(units)
+    }
+
+    /// Reloads the file if it changed. On error the previous state is kept.
+    pub fn refresh(&self) -> Result<(), UnitsError> {
+        let inner = &*self.0;
+        let mut loaded = lock(&inner.loaded);
+        let unreadable = |source| UnitsError::Read { path: inner.path.clone(), source };
+        let current = FileVersion::of(&inner.path);
+        if current.is_some() && current == *loaded {
+            return Ok(());
+        }
+        let text = std::fs::read(&inner.path).map_err(unreadable)?;
+        let mut file: UnitsFile = serde_json::from_slice(&text)
+            .map_err(|source| UnitsError::Malformed { path: inner.path.clone(), source })?;
+        file.units.retain(|entry| entry.role == inner.role);
+        file.remote_units.retain(|entry| entry.application == inner.role);
+        file.issuers.retain(|application, _| *application == inner.role);
+        let before = self.table();
+        let after = Arc::new(before.updated(file, |entry| self.unit_of(entry)));
+        *inner.table.write().unwrap_or_else(PoisonError::into_inner) = Arc::clone(&after);
+        before.close_removed_pools(&after);
+        *loaded = current;
+        tracing::info!(units = after.units.len(), "units file read");
+        inner.changed.send_modify(|version| *version += 1);
+        Ok(())
+    }
+
+    fn unit_of(&self, entry: LocalUnit) -> Unit {
+        let pool = Pool::new(&entry, &self.0.secret, self.0.tls.clone(), &self.0.application_name);
+        Unit { entry, pool, wake: Arc::default(), schema_error: OnceLock::new() }
+    }
+
+    fn table(&self) -> Arc<Table> {
+        Arc::clone(&self.0.table.read().unwrap_or_else(PoisonError::into_inner))
+    }
+
+    /// Looks up a unit, reloading the file on a miss.
+    pub fn unit(&self, name: &UnitId) -> Option<Arc<Unit>> {
+        if let Some(unit) = self.table().units.get(name) {
+            return Some(Arc::clone(unit));
+        }
+        if let Err(error) = self.refresh() {
+            tracing::warn!(error = &error as &dyn std::error::Error, "cannot reload the units file");
+        }
+        self.table().units.get(name).cloned()
+    }
+
+    /// The unit that owns the slot.
+    pub fn owner(&self, slot: Slot) -> Option<Arc<Unit>> {
+        self.table().units.values().find(|unit| unit.owns(slot)).cloned()
+    }
+
+    /// Every unit that has a replica here.
+    pub fn all(&self) -> Vec<Arc<Unit>> {
+        self.table().units.values().cloned().collect()
+    }
+
+    /// One slot of each unit of the application, local or remote, for addressing messages.
+    pub fn slots(&self) -> BTreeMap<UnitId, Slot> {
+        let table = self.table();
+        let local = table.units.iter().filter_map(|(name, unit)| Some((name.clone(), unit.first_slot()?)));
+        local.chain(table.remote_units.iter().map(|(name, slot)| (name.clone(), *slot))).collect()
+    }
+
+    /// Base URL of the local gateway's mesh listener.
+    pub fn mesh(&self) -> String {
+        self.table().mesh.clone()
+    }
+
+    pub(crate) fn verifier(&self) -> Option<Arc<Verifier>> {
+        self.table().verifier.clone()
+    }
+
+    pub(crate) fn secret(&self) -> &PlatformSecret {
+        &self.0.secret
+    }
+
+    /// Notifies after each reload.
+    pub(crate) fn changes(&self) -> watch::Receiver<u64> {
+        self.0.changed.subscribe()
+    }
+}
+
+impl Table {
+    /// Builds the table for a new file, reusing unchanged units and the pools of unchanged databases.
+    fn updated(&self, file: UnitsFile, make: impl Fn(LocalUnit) -> Unit) -> Self {
+        let units = file.units.into_iter().map(|entry| {
+            let existing = self.units.get(&entry.unit).filter(|unit| unit.entry.same_database(&entry));
+            let unit = match existing {
+                Some(unit) if unit.entry == entry => Arc::clone(unit),
+                Some(unit) => Arc::new(Unit {
+                    entry,
+                    pool: unit.pool.clone(),
+                    wake: Arc::clone(&unit.wake),
+                    schema_error: unit.schema_error.clone(),
+                }),
+                None => Arc::new(make(entry)),
+            };
+            (unit.entry.unit.clone(), unit)
+        });
+        let remote_units = file.remote_units.into_iter().map(|entry| (entry.unit, entry.slot));
+        let verifier = file.issuers.into_values().next().map(|entry| {
+            let unchanged = self.verifier.clone().filter(|verifier| verifier.entry == entry);
+            unchanged.unwrap_or_else(|| Arc::new(Verifier::new(entry)))
+        });
+        Self { mesh: file.mesh, verifier, units: units.collect(), remote_units: remote_units.collect() }
+    }
+
+    fn close_removed_pools(&self, after: &Self) {
+        for (name, unit) in &self.units {
+            if !after.units.get(name).is_some_and(|new| new.entry.same_database(&unit.entry)) {
+                unit.pool.close();
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_pki::testing::TestCa;
+
+    use super::*;
+
+    fn write(path: &Path, units: &[(&str, u16, &str)]) {
+        let units: Vec<_> = units
+            .iter()
+            .map(|(unit, port, slots)| {
+                serde_json::json!({"unit": unit, "application": "shop", "host": "127.0.0.1", "port": port,
+                    "database": "shop", "role": "shop", "slots": [slots]})
+            })
+            .collect();
+        let remote_units = serde_json::json!([{"unit": "unit-8", "application": "shop", "slot": 9},
+            {"unit": "unit-9", "application": "lists", "slot": 0}]);
+        let file = serde_json::json!({"dc": "a", "mesh": "https://127.0.0.1:1", "units": units,
+            "remote_units": remote_units});
+        dujiang_service::files::write_json(path, &file).unwrap();
+    }
+
+    fn name(text: &str) -> UnitId {
+        UnitId::new(text).unwrap()
+    }
+
+    #[tokio::test]
+    async fn reloads_changed_file() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("units.json");
+        let secret = dir.path().join("secret");
+        std::fs::write(&secret, "s").unwrap();
+        let secret = PlatformSecret::read(&secret).unwrap();
+        let identity = TestCa::default().identity("dc/a/application/shop");
+        let tls = Tls::new(&identity, &"a".parse().unwrap()).unwrap();
+        assert!(Units::open(&path, secret.clone(), tls.clone(), "shop", "test").is_err(), "no file yet");
+
+        write(&path, &[("unit-1", 1, "0-8191")]);
+        let other = Units::open(&path, secret.clone(), tls.clone(), "lists", "test").unwrap();
+        assert!(other.all().is_empty(), "other applications' units are ignored");
+        let units = Units::open(&path, secret, tls, "shop", "test").unwrap();
+        let first = units.unit(&name("unit-1")).unwrap();
+        assert!(first.owns(Slot::new(0).unwrap()) && !first.owns(Slot::new(8192).unwrap()));
+
+        write(&path, &[("unit-1", 1, "0-100"), ("unit-2", 2, "101-16383")]);
+        let second = units.unit(&name("unit-2"));
+        assert!(second.is_some(), "a miss triggers a reload");
+        let existing = units.unit(&name("unit-1")).unwrap();
+        assert!(Arc::ptr_eq(&existing.wake, &first.wake), "the same database keeps its sessions");
+        assert_eq!(units.owner(Slot::new(101).unwrap()).unwrap().name(), &name("unit-2"));
+        let slots = [("unit-1", 0), ("unit-2", 101), ("unit-8", 9)];
+        let slots = slots.map(|(unit, slot)| (name(unit), Slot::new(slot).unwrap()));
+        assert_eq!(units.slots(), BTreeMap::from(slots), "messages reach every unit of the application");
+
+        write(&path, &[("unit-1", 1, "0-50"), ("unit-2", 2, "101-16383")]);
+        units.refresh().unwrap();
+        assert!(!Arc::ptr_eq(&units.unit(&name("unit-1")).unwrap(), &existing));
+        assert!(
+            Arc::ptr_eq(&units.unit(&name("unit-2")).unwrap(), &second.unwrap()),
+            "nothing has changed for it"
+        );
+
+        write(&path, &[("unit-1", 3, "0-100")]);
+        units.refresh().unwrap();
+        let moved = units.unit(&name("unit-1")).unwrap();
+        assert!(!Arc::ptr_eq(&moved.wake, &first.wake), "another database has other sessions");
+        assert!(units.unit(&name("unit-2")).is_none());
+
+        std::fs::write(&path, "{").unwrap();
+        assert!(units.refresh().is_err());
+        assert!(units.unit(&name("unit-1")).is_some(), "a broken file leaves everything as it was");
+    }
+}

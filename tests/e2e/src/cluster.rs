@@ -1,0 +1,388 @@
+//! Starts a complete platform of real processes for one test, with private loopback networks and a temporary
+//! directory.
+
+use std::fs::{self, File};
+use std::io;
+use std::net::TcpListener;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::{Path, PathBuf};
+use std::process::{self, Child, Output, Stdio};
+use std::sync::OnceLock;
+use std::time::Duration;
+
+use dujiang_api::status::Status;
+use dujiang_api::{DcId, UnitId};
+use dujiang_bank_tools::load::{Load, Options};
+use dujiang_bank_tools::operations::Journal;
+use dujiang_bank_tools::request::Request;
+use dujiang_bank_tools::verify::{self, Report, UnitSource};
+use dujiang_bank_tools::workload::{self, Mix};
+use dujiang_client::Client;
+use dujiang_drill::environment::Environment;
+use dujiang_drill::health::{self, ClientExt as _, Goal};
+use dujiang_drill::processes::{self, Kind, Process};
+use dujiang_drill::{Failure, LoadSpec, faults, violations};
+use tempfile::TempDir;
+use tokio::process::Command;
+use tokio_util::sync::CancellationToken;
+
+use crate::lists::{self, ListGenerator, ListsReport};
+use crate::manifest::{BANK, LISTS, manifest};
+pub use crate::manifest::{DATA_CENTERS, Networks};
+use crate::primaries::PrimaryMonitor;
+
+/// Name of the optional witness, which runs only an etcd member.
+pub const WITNESS: &str = "xian-w";
+/// `up` takes tens of seconds in a debug build on two busy CPUs.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(180);
+/// Deadline for any condition that a test waits for.
+pub const TIMEOUT: Duration = Duration::from_secs(120);
+/// Loopback networks for tests. Lower ones are reserved for the examples.
+const SECOND_OCTETS: std::ops::Range<u16> = 64..250;
+/// A listener on this port of a network's first address claims the network for one test.
+const CLAIM_PORT: u16 = 6_999;
+const ACCOUNTS: u32 = 60;
+const LISTS_JOURNAL: &str = "lists.jsonl";
+
+/// A platform of three data centers with three units, one at home in each.
+#[derive(Debug)]
+pub struct Cluster {
+    dir: Option<TempDir>,
+    data: PathBuf,
+    networks: Networks,
+    bin_dir: PathBuf,
+    reaper: Child,
+    primaries: PrimaryMonitor,
+    _lock: Option<File>,
+}
+
+fn failed(action: &str) -> impl FnOnce(io::Error) -> Failure {
+    move |error| Failure::because(format!("cannot {action}"), &error)
+}
+
+impl Cluster {
+    /// Creates the directory and the manifest without starting anything.
+    pub fn prepare() -> Result<Self, Failure> {
+        let bin_dir = binaries()?;
+        let lock = exclusive_lock().map_err(failed("wait for other test platforms"))?;
+        Self::create(bin_dir, Some(lock), claim_networks()?)
+    }
+
+    /// Like [`Self::prepare`] with a witness, for [`Self::up_ha`].
+    pub fn prepare_with_witness() -> Result<Self, Failure> {
+        let cluster = Self::prepare()?;
+        let witness =
+            format!("witness: {{ name: {WITNESS}, network: {}.14.0/24 }}\n", cluster.networks.prefix);
+        let mut text = fs::read_to_string(cluster.manifest()).map_err(failed("read the manifest"))?;
+        text.push_str(&witness);
+        fs::write(cluster.manifest(), text).map_err(failed("write the manifest"))?;
+        Ok(cluster)
+    }
+
+    /// Like [`Self::prepare`] in the given networks. The caller holds the [`exclusive_lock`].
+    pub fn prepare_in(networks: Networks) -> Result<Self, Failure> {
+        Self::create(binaries()?, None, networks)
+    }
+
+    fn create(bin_dir: PathBuf, lock: Option<File>, networks: Networks) -> Result<Self, Failure> {
+        let dir = tempfile::Builder::new().prefix("dujiang-cluster-").tempdir();
+        let dir = dir.map_err(failed("create a temporary directory"))?;
+        // Under root, PostgreSQL runs as another user that must traverse this directory.
+        let open = fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o755));
+        open.map_err(failed("set the directory's permissions"))?;
+        let data = dir.path().join("data");
+        let reaper = reaper(&bin_dir, &data).map_err(failed("start the reaper"))?;
+        let text = manifest(&networks, None);
+        let primaries = PrimaryMonitor::start(&data);
+        let cluster = Self { dir: Some(dir), data, networks, bin_dir, reaper, primaries, _lock: lock };
+        fs::write(cluster.manifest(), text).map_err(failed("write the manifest"))?;
+        Ok(cluster)
+    }
+
+    /// Adds the lists application, with `args` and one unit in the first data center, to the manifest.
+    pub fn with_lists(self, args: &[&str]) -> Result<Self, Failure> {
+        let text = manifest(&self.networks, Some(args));
+        fs::write(self.manifest(), text).map_err(failed("write the manifest"))?;
+        Ok(self)
+    }
+
+    /// Starts a platform and waits until it is healthy.
+    pub async fn start() -> Result<Self, Failure> {
+        let cluster = Self::prepare()?;
+        cluster.up().await?;
+        cluster.wait_healthy().await?;
+        Ok(cluster)
+    }
+
+    /// Like [`Self::start`] with a replicated control plane.
+    pub async fn start_ha() -> Result<Self, Failure> {
+        Self::prepare()?.up_ha().await
+    }
+
+    /// Runs `up --ha` and waits until the platform is healthy.
+    pub async fn up_ha(self) -> Result<Self, Failure> {
+        let cluster = self;
+        let manifest = cluster.manifest();
+        cluster.dujiang(&["up", "--detach", "--ha", "-f", &manifest.to_string_lossy()]).await?;
+        cluster.wait_healthy().await?;
+        Ok(cluster)
+    }
+
+    /// Path of the manifest.
+    pub fn manifest(&self) -> PathBuf {
+        self.dir.as_ref().map_or(&*self.data, TempDir::path).join("manifest.yaml")
+    }
+
+    /// The data directory.
+    pub fn data(&self) -> &Path {
+        &self.data
+    }
+
+    /// The split-brain monitor. Dropping the cluster panics if it has seen a conflict that was not taken.
+    pub fn primaries(&self) -> &PrimaryMonitor {
+        &self.primaries
+    }
+
+    /// Path of the journal that all bank loads append to.
+    pub fn journal(&self) -> PathBuf {
+        self.data.with_file_name("journal.jsonl")
+    }
+
+    /// Runs `dujiang up --detach`, which returns once the platform serves.
+    pub async fn up(&self) -> Result<(), Failure> {
+        let manifest = self.manifest();
+        let manifest = manifest.to_string_lossy();
+        self.dujiang(&["up", "--filename", &manifest, "--detach", "-o", "json"]).await.map(drop)
+    }
+
+    /// `dujiang down`.
+    pub async fn down(&self) -> Result<(), Failure> {
+        self.dujiang(&["down"]).await.map(drop)
+    }
+
+    /// Runs `dujiang` and returns its stdout. A non-zero exit status is an error.
+    pub async fn dujiang(&self, args: &[&str]) -> Result<String, Failure> {
+        let output = self.try_dujiang(args).await?;
+        let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
+        if output.status.success() {
+            return Ok(text(&output.stdout));
+        }
+        let (command, status) = (args.join(" "), output.status.to_string());
+        let output = format!("{}{}", text(&output.stderr), text(&output.stdout));
+        Err(Failure::failed(format!("dujiang {command} ended with {status}: {output}")))
+    }
+
+    /// Builds a `dujiang` command for this platform.
+    pub fn command(&self, args: &[&str]) -> Command {
+        let mut command = Command::new(self.bin_dir.join("dujiang"));
+        command.args(args).arg("--data").arg(&self.data).stdin(Stdio::null()).kill_on_drop(true);
+        command
+    }
+
+    /// Runs `dujiang` and returns its output regardless of the exit status.
+    pub async fn try_dujiang(&self, args: &[&str]) -> Result<Output, Failure> {
+        let output = tokio::time::timeout(COMMAND_TIMEOUT, self.command(args).output()).await;
+        let output = output.map_err(|elapsed| io::Error::new(io::ErrorKind::TimedOut, elapsed));
+        output.flatten().map_err(failed("run dujiang"))
+    }
+
+    /// An API client with the operator's certificate.
+    pub fn control(&self) -> Result<Client, Failure> {
+        health::connect(&self.data, None)
+    }
+
+    /// Removes the data directory and the shared memory segments of killed databases.
+    fn purge(&self) -> io::Result<()> {
+        let mut command = process::Command::new(self.bin_dir.join("dujiang"));
+        command.args(["down", "--purge", "--yes", "--data"]).arg(&self.data).stdin(Stdio::null());
+        let output = command.output()?;
+        if output.status.success() {
+            return Ok(());
+        }
+        Err(io::Error::other(String::from_utf8_lossy(&output.stderr).into_owned()))
+    }
+
+    /// Main address of the data center at index `number` of [`DATA_CENTERS`].
+    pub fn host(&self, number: u8) -> String {
+        format!("{}.{}.1", self.networks.prefix, 11 + number)
+    }
+
+    /// Waits until every unit serves with all replicas in its sync set.
+    pub async fn wait_healthy(&self) -> Result<Status, Failure> {
+        self.control()?.wait_for(TIMEOUT, |status| Goal::Healthy.unmet(status)).await
+    }
+
+    /// Waits until every unit serves.
+    pub async fn wait_serving(&self) -> Result<Status, Failure> {
+        self.control()?.wait_for(TIMEOUT, |status| Goal::Serving.unmet(status)).await
+    }
+
+    /// The bank's endpoints and credentials.
+    pub fn environment(&self) -> Result<Environment, Failure> {
+        Environment::open(&self.data, BANK)
+    }
+
+    /// Starts a bank load that runs until stopped.
+    pub async fn load(&self, rate: u32, mix: Mix, seed: u64) -> Result<Load<Request>, Failure> {
+        workload::start(&Options::new(self.environment()?, self.journal(), rate, seed), ACCOUNTS, mix).await
+    }
+
+    /// Starts a list-append load that runs until stopped and then reads every list.
+    pub fn load_lists(&self, rate: u32, seed: u64) -> Result<Load<lists::Request>, Failure> {
+        let options = Options::new(
+            Environment::open(&self.data, LISTS)?,
+            self.data.with_file_name(LISTS_JOURNAL),
+            rate,
+            seed,
+        );
+        let client = options.client()?;
+        let generator = ListGenerator::new(seed, client.routing_keys(&options.run, 1).concat());
+        Ok(Load::spawn(&options, client, generator))
+    }
+
+    /// Checks the history of all list-append loads.
+    pub fn verify_lists(&self) -> Result<ListsReport, Failure> {
+        Ok(lists::check(&Journal::read(&self.data.with_file_name(LISTS_JOURNAL))?))
+    }
+
+    /// Options for a drill of the bank at 60 operations per second that appends to [`Self::journal`].
+    pub fn drill_options(&self, seed: u64, duration: Duration) -> dujiang_drill::Options {
+        let load = LoadSpec { rate: 60, keys: ACCOUNTS, seed };
+        dujiang_drill::Options {
+            load,
+            duration: Some(duration),
+            journal: self.journal(),
+            cancel: CancellationToken::new(),
+        }
+    }
+
+    /// Powers a data center on or off.
+    pub fn set_power(&self, dc: &DcId, on: bool) -> Result<(), Failure> {
+        faults::set_power(&self.data, dc, on).map_err(failed("switch the power"))
+    }
+
+    /// Path of one of the workspace's binaries.
+    pub fn binary(&self, name: &str) -> PathBuf {
+        self.bin_dir.join(name)
+    }
+
+    /// Verifies the ledger against the complete journal. A violation also fails the entire test run.
+    pub async fn verify(&self) -> Result<Report, Failure> {
+        self.verify_through(&self.environment()?).await
+    }
+
+    /// Like [`Self::verify`] with the database endpoints of `environment`.
+    pub async fn verify_through(&self, environment: &Environment) -> Result<Report, Failure> {
+        let journal = Journal::read(&self.journal())?;
+        let options = verify::Options { complete_history: true, ..verify::Options::default() };
+        let report = verify::verify(&UnitSource::all(environment), Some(&journal), options, |_| {}).await?;
+        violations::record(&report.violations);
+        Ok(report)
+    }
+
+    /// Running processes of one kind, optionally in one data center.
+    pub fn processes(&self, kind: &Kind, dc: Option<&DcId>) -> Result<Vec<Process>, Failure> {
+        let matches = processes::find(&self.data, dc).map_err(failed("look for processes"))?;
+        Ok(matches.into_iter().filter(|process| process.kind == *kind).collect())
+    }
+
+    /// The postmaster of a replica, if it is running.
+    pub fn postmaster(&self, dc: &DcId, unit: &UnitId) -> Result<Option<Process>, Failure> {
+        processes::postmaster(&self.data, dc, unit).map_err(failed("look for a database"))
+    }
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        // The reaper must not purge a directory that is kept for debugging.
+        if let Err(error) = self.reaper.kill().and_then(|()| self.reaper.wait()) {
+            tracing::warn!(%error, "cannot stop the test platform's reaper");
+        }
+        if self.data.exists()
+            && let Err(error) = processes::kill_all(&self.data, None)
+        {
+            tracing::error!(%error, "processes of a test platform are left over");
+        }
+        if (std::thread::panicking() || self.primaries.has_conflicts())
+            && let Some(dir) = self.dir.take()
+        {
+            // Keep the logs of a failed test.
+            eprintln!("the platform's directory is kept: {}", dir.keep().display());
+        } else if self.data.exists()
+            && let Err(error) = self.purge()
+        {
+            tracing::warn!(%error, "a test platform leaves shared memory of its databases behind");
+        }
+    }
+}
+
+/// Starts a process that purges the platform if the test is killed. Its own session shields it from signals
+/// to the test.
+fn reaper(bin_dir: &Path, data: &Path) -> io::Result<Child> {
+    // The kernel closes the pipe when the test process exits.
+    let script = "cat >/dev/null; exec \"$0\" down --purge --yes --data \"$1\"";
+    let mut command = process::Command::new("setsid");
+    command.args(["sh", "-c", script]).arg(bin_dir.join("dujiang")).arg(data);
+    command.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()
+}
+
+/// Waits until no other test platform of this user runs, because two would starve each other of CPU. The
+/// kernel releases the lock on exit.
+pub fn exclusive_lock() -> io::Result<File> {
+    let name = format!("dujiang-test-platform-{}.lock", nix::unistd::geteuid());
+    let file = File::options().create(true).append(true).open(std::env::temp_dir().join(name))?;
+    file.lock()?;
+    Ok(file)
+}
+
+/// Reserves an unused loopback prefix.
+fn claim_networks() -> Result<Networks, Failure> {
+    let count = SECOND_OCTETS.end - SECOND_OCTETS.start;
+    let first = u16::try_from(std::process::id() % u32::from(count)).unwrap_or_default();
+    for step in 0..count {
+        let net = u8::try_from(SECOND_OCTETS.start + (first + step) % count).unwrap_or(u8::MAX);
+        if let Ok(claim) = TcpListener::bind((format!("127.{net}.0.1"), CLAIM_PORT)) {
+            let prefix = format!("127.{net}");
+            return Ok(Networks { prefix, launchers: Vec::new(), claim: Some(claim) });
+        }
+    }
+    Err(Failure::failed("all loopback networks are in use"))
+}
+
+/// Names a directory of prebuilt binaries. Building them here selects other features than a workspace build
+/// and takes minutes.
+const BUILT_ENV: &str = "DUJIANG_BUILT";
+
+/// The directory of up-to-date binaries, built on first use.
+fn binaries() -> Result<PathBuf, Failure> {
+    static BUILT: OnceLock<Result<PathBuf, String>> = OnceLock::new();
+    if let Some(dir) = std::env::var_os(BUILT_ENV) {
+        return Ok(dir.into());
+    }
+    BUILT
+        .get_or_init(build)
+        .clone()
+        .map_err(|error| Failure::failed(format!("cannot build the binaries: {error}")))
+}
+
+fn build() -> Result<PathBuf, String> {
+    // Tests are in TARGET/PROFILE/deps, binaries in TARGET/PROFILE.
+    let test = std::env::current_exe().map_err(|e| e.to_string())?;
+    let dir = test.parent().ok_or("the test binary has no parent directory")?;
+    let profile = if dir.ends_with("deps") { dir.parent() } else { Some(dir) };
+    let profile = profile.ok_or("the test is not in a target directory")?;
+    let target = profile.parent().ok_or("the test is not in a target directory")?;
+    let mut command = process::Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
+    let packages =
+        ["-p", "dujiang-cli", "-p", "dujiang-bank", "-p", "dujiang-bank-tools", "-p", "dujiang-lists"];
+    command.args(["build", "--quiet"]).args(packages).arg("--target-dir").arg(target);
+    if profile.ends_with("release") {
+        command.arg("--release");
+    }
+    let output = command.current_dir(env!("CARGO_MANIFEST_DIR")).output().map_err(|e| e.to_string())?;
+    if output.status.success() {
+        Ok(profile.to_owned())
+    } else {
+        Err(String::from_utf8_lossy(&output.stderr).into_owned())
+    }
+}

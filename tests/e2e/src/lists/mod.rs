@@ -1,0 +1,10 @@
+//! A list-append workload, and the check that its history is strictly serializable.
+
+mod generator;
+mod history;
+mod request;
+
+pub(crate) use generator::ListGenerator;
+pub use history::ListsReport;
+pub(crate) use history::check;
+pub use request::Request;

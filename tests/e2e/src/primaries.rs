@@ -1,0 +1,186 @@
+//! Split-brain detection for test platforms, independent of the network and the control plane.
+//!
+//! A replica counts as a primary if its postmaster is alive, `pg_control` says "in production" and there is no
+//! `standby.signal`. A unit must never have two at once.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
+use std::thread;
+use std::time::Duration;
+
+use dujiang_api::{DcId, UnitId};
+use dujiang_service::{lock, proc};
+use jiff::Timestamp;
+
+use dujiang_drill::environment::subdirs;
+
+/// The fastest cutover takes several times as long.
+const SAMPLE_INTERVAL: Duration = Duration::from_millis(20);
+/// Samples between two scans for new replicas.
+const SAMPLES_PER_SCAN: usize = 25;
+/// Offset of `ControlFileData.state` and the value of `DB_IN_PRODUCTION`, from PostgreSQL's `pg_control.h`.
+const STATE_OFFSET: usize = 16;
+const IN_PRODUCTION: u32 = 6;
+
+/// An interval during which a replica was observed running as primary.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct PrimaryInterval {
+    /// The replica's unit.
+    pub unit: UnitId,
+    /// The replica's data center.
+    pub dc: DcId,
+    /// Time of the first sample.
+    pub from: Timestamp,
+    /// Time of the last sample.
+    pub until: Timestamp,
+}
+
+/// Samples every replica of a platform, including those created later.
+///
+/// Panics when dropped with conflicts that were not taken, so that no test can forget to check.
+#[derive(Debug)]
+pub struct PrimaryMonitor(Arc<Mutex<History>>);
+
+impl PrimaryMonitor {
+    /// Starts sampling the platform in the directory `data`, which need not exist yet.
+    pub fn start(data: &Path) -> Self {
+        let history = Arc::new(Mutex::new(History::default()));
+        let (weak, data) = (Arc::downgrade(&history), data.to_owned());
+        thread::spawn(move || {
+            loop {
+                let replicas = scan(&data);
+                for _ in 0..SAMPLES_PER_SCAN {
+                    let Some(history) = weak.upgrade() else { return };
+                    lock(&history).sample(&replicas);
+                    thread::sleep(SAMPLE_INTERVAL);
+                }
+            }
+        });
+        Self(history)
+    }
+
+    /// All intervals observed so far, ordered by start.
+    pub fn intervals(&self) -> Vec<PrimaryInterval> {
+        lock(&self.0).intervals.clone()
+    }
+
+    /// Whether a unit was observed with two primaries since the last [`Self::take_conflicts`].
+    pub fn has_conflicts(&self) -> bool {
+        !lock(&self.0).conflicts.is_empty()
+    }
+
+    /// Removes and returns a description of each sample in which a unit had two primaries.
+    pub fn take_conflicts(&self) -> Vec<String> {
+        std::mem::take(&mut lock(&self.0).conflicts)
+    }
+}
+
+impl Drop for PrimaryMonitor {
+    fn drop(&mut self) {
+        match self.take_conflicts().first() {
+            Some(first) if thread::panicking() => eprintln!("split brain: {first}"),
+            Some(first) => panic!("split brain: {first}"),
+            None => {}
+        }
+    }
+}
+
+/// Data directories by unit and data center.
+type Replicas = BTreeMap<UnitId, Vec<(DcId, PathBuf)>>;
+
+#[derive(Debug, Default)]
+struct History {
+    intervals: Vec<PrimaryInterval>,
+    /// Index into `intervals` for each replica that was a primary in the last sample.
+    open: BTreeMap<(UnitId, DcId), usize>,
+    conflicts: Vec<String>,
+}
+
+impl History {
+    fn sample(&mut self, replicas: &Replicas) {
+        let previous = std::mem::take(&mut self.open);
+        for (unit, replicas) in replicas {
+            let now = Timestamp::now();
+            let primaries: Vec<_> = replicas.iter().filter(|(_, pgdata)| is_primary(pgdata)).collect();
+            for (dc, _) in &primaries {
+                let key = (unit.clone(), dc.clone());
+                let index = previous.get(&key).copied().unwrap_or_else(|| {
+                    self.intervals.push(PrimaryInterval {
+                        unit: unit.clone(),
+                        dc: dc.clone(),
+                        from: now,
+                        until: now,
+                    });
+                    self.intervals.len() - 1
+                });
+                self.intervals[index].until = now;
+                self.open.insert(key, index);
+            }
+            // Checked twice: the first primary may have stopped before the second was sampled.
+            if primaries.len() > 1 && primaries.iter().filter(|(_, pgdata)| is_primary(pgdata)).count() > 1 {
+                let dcs: Vec<_> = primaries.iter().map(|(dc, _)| dc.as_str()).collect();
+                self.conflicts.push(format!("{unit} has primaries in {} at {now}", dcs.join(" and ")));
+            }
+        }
+    }
+}
+
+fn scan(data: &Path) -> Replicas {
+    let name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
+    let mut replicas = Replicas::new();
+    for dc_dir in subdirs(&data.join("dc")).unwrap_or_default() {
+        for replica in subdirs(&dc_dir.join("units")).unwrap_or_default() {
+            if let (Ok(dc), Ok(unit)) = (DcId::new(name(&dc_dir)), UnitId::new(name(&replica))) {
+                replicas.entry(unit).or_default().push((dc, replica.join("pgdata")));
+            }
+        }
+    }
+    replicas
+}
+
+fn is_primary(pgdata: &Path) -> bool {
+    !pgdata.join("standby.signal").exists()
+        && cluster_state(pgdata) == Some(IN_PRODUCTION)
+        && postmaster_is_alive(pgdata) == Some(true)
+}
+
+fn cluster_state(pgdata: &Path) -> Option<u32> {
+    let bytes = fs::read(pgdata.join("global/pg_control")).ok()?;
+    Some(u32::from_ne_bytes(bytes.get(STATE_OFFSET..STATE_OFFSET + 4)?.try_into().ok()?))
+}
+
+/// The PID file can be stale, so the process's working directory must match. A zombie has none.
+fn postmaster_is_alive(pgdata: &Path) -> Option<bool> {
+    let text = fs::read_to_string(pgdata.join("postmaster.pid")).ok()?;
+    let pid: i32 = text.lines().next()?.trim().parse().ok()?;
+    Some(proc::cwd(pid)? == fs::canonicalize(pgdata).ok()?)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::process::{Child, Command, Stdio};
+
+    use super::*;
+
+    /// Creates the files of a primary and a process that lives until the returned handle is dropped.
+    fn fake_primary(data: &Path, dc: &str) -> Child {
+        let pgdata = data.join("dc").join(dc).join("units/unit-1/pgdata");
+        fs::create_dir_all(pgdata.join("global")).unwrap();
+        let control = [&[0; STATE_OFFSET][..], &IN_PRODUCTION.to_ne_bytes()].concat();
+        fs::write(pgdata.join("global/pg_control"), control).unwrap();
+        let process = Command::new("cat").current_dir(&pgdata).stdin(Stdio::piped()).spawn().unwrap();
+        fs::write(pgdata.join("postmaster.pid"), process.id().to_string()).unwrap();
+        process
+    }
+
+    #[test]
+    #[should_panic(expected = "split brain: unit-1 has primaries in a and b")]
+    fn panics_on_split_brain() {
+        let data = tempfile::tempdir().unwrap();
+        let monitor = PrimaryMonitor::start(data.path());
+        let _processes = ["a", "b"].map(|dc| fake_primary(data.path(), dc));
+        lock(&monitor.0).sample(&scan(data.path()));
+    }
+}

@@ -1,0 +1,86 @@
+//! Checks that the synthetic series of the alert rule tests match the metrics that real processes export.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use dujiang_bank_tools::workload::Mix;
+use dujiang_drill::processes::Kind;
+use dujiang_e2e::cluster::{Cluster, TIMEOUT, WITNESS};
+use nix::sys::signal::Signal;
+use serde_json::Value;
+use tokio::time::{Instant, sleep};
+
+use super::support::{RATE, dc, unit};
+
+type Labels = BTreeMap<String, String>;
+
+/// Target labels, which the fixtures omit unless a rule uses them.
+const COMMON: [&str; 5] = ["__name__", "dc", "instance", "job", "process"];
+/// Labels whose values the rules match. Other values, such as unit names, differ from the fixtures.
+const WITH_VALUES: [&str; 4] = ["job", "process", "objective", "le"];
+
+/// Names and labels of all series in the rule tests.
+fn fixture_series() -> Vec<(String, Labels)> {
+    let path = concat!(env!("CARGO_MANIFEST_DIR"), "/../../crates/host/telemetry/rules/alerts.test.yml");
+    let text = std::fs::read_to_string(path).unwrap();
+    let series = text.split("series: '").skip(1).map(|rest| rest.split_once('\'').unwrap().0);
+    let read = |series: &str| {
+        let (name, labels) = series.split_once('{').unwrap();
+        let label = |label: &str| {
+            let (name, value) = label.split_once('=').unwrap();
+            (name.to_owned(), value.trim_matches('"').to_owned())
+        };
+        (name.to_owned(), labels.trim_end_matches('}').split(',').map(label).collect())
+    };
+    series.map(read).collect()
+}
+
+/// Waits until an expression returns a series, and returns its labels.
+async fn wait_for_series(cluster: &Cluster, expression: &str) -> Labels {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let response = cluster.dujiang(&["query", expression, "-o", "json"]).await;
+        let response: Value = response.map(|text| serde_json::from_str(&text).unwrap()).unwrap_or_default();
+        if let Some(series) = response["data"]["result"].get(0) {
+            return serde_json::from_value(series["metric"].clone()).unwrap();
+        }
+        assert!(Instant::now() < deadline, "no series matches {expression}");
+        sleep(Duration::from_millis(500)).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
+async fn rules_match_real_metrics_and_fire() {
+    let cluster = Cluster::prepare_with_witness().unwrap().up_ha().await.unwrap();
+    let load = cluster.load(RATE, Mix::default(), 61).await.unwrap();
+    let fixtures = fixture_series();
+    assert!(fixtures.len() > 50, "too few fixture series were parsed: {fixtures:?}");
+    for (name, labels) in fixtures {
+        let matchers = labels.iter().map(|(label, value)| {
+            let named = WITH_VALUES.contains(&label.as_str());
+            if named { format!("{label}={value:?}") } else { format!("{label}!=\"\"") }
+        });
+        let expression = format!("{name}{{{}}}", matchers.collect::<Vec<_>>().join(","));
+        let real = wait_for_series(&cluster, &expression).await;
+        let extra =
+            real.keys().find(|label| !labels.contains_key(*label) && !COMMON.contains(&label.as_str()));
+        assert_eq!(extra, None, "the fixture of {name} lacks a label: {real:?}");
+    }
+    load.stop().await.unwrap();
+
+    // A frozen agent loses its lease and reports that when it resumes.
+    let agent = cluster.processes(&Kind::Agent, Some(&dc(0))).unwrap().remove(0);
+    agent.signal(Signal::SIGSTOP).unwrap();
+    let deadline = Instant::now() + TIMEOUT;
+    while cluster.wait_serving().await.unwrap().units[&unit(1)].unit.status.home == dc(0) {
+        assert!(Instant::now() < deadline, "the unit did not fail over from the frozen agent");
+    }
+    agent.signal(Signal::SIGCONT).unwrap();
+    // Only the etcd member alert can detect a lost witness.
+    std::fs::write(cluster.data().join("run/power-off").join(WITNESS), "").unwrap();
+    wait_for_series(&cluster, &format!("ALERTS{{alertname=\"LeaseLost\",dc=\"{}\",unit=\"unit-1\"}}", dc(0)))
+        .await;
+    wait_for_series(&cluster, &format!("ALERTS{{alertname=\"StoreMemberDown\",target_dc=\"{WITNESS}\"}}"))
+        .await;
+}

@@ -1,0 +1,128 @@
+//! Tests the web console in a real browser (`console/browser/walk.mjs`) against a complete platform.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::process::Stdio;
+use std::time::{Duration, Instant};
+
+use dujiang_api::DcId;
+use dujiang_bank_tools::load::Load;
+use dujiang_bank_tools::request::Request;
+use dujiang_bank_tools::workload::Mix;
+use dujiang_drill::processes::Kind;
+use dujiang_e2e::cluster::{Cluster, TIMEOUT};
+use nix::sys::signal::Signal;
+use serde_json::Value;
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::process::Command;
+
+/// Background load in payments per second.
+const RATE: u32 = 40;
+
+/// Waits until `dujiang trace` shows a sampled cross-unit transfer as one complete trace.
+async fn assert_cross_unit_trace(cluster: &Cluster) {
+    let deadline = Instant::now() + TIMEOUT;
+    let search = ["logs", "--search", "\"message credit\"", "-n", "100", "-o", "json"];
+    let mut spans = Value::Null;
+    while Instant::now() < deadline {
+        for line in cluster.dujiang(&search).await.unwrap().lines() {
+            let line: Value = serde_json::from_str(line).unwrap();
+            let trace = line["trace"].as_str().unwrap();
+            spans = serde_json::from_str(&cluster.dujiang(&["trace", trace, "-o", "json"]).await.unwrap())
+                .unwrap();
+            if is_complete(spans.as_array().unwrap()) {
+                return;
+            }
+        }
+        // Logs of other data centers arrive with a delay.
+        tokio::time::sleep(Duration::from_millis(500)).await;
+    }
+    panic!("no complete cross-unit trace: {spans:#}");
+}
+
+/// Whether the spans cover a client request and its processing in two units.
+fn is_complete(spans: &[Value]) -> bool {
+    let values = |name: &str| spans.iter().filter_map(|span| span[name].as_str()).collect::<BTreeSet<_>>();
+    let (ids, units) = (values("id"), values("unit"));
+    let first =
+        spans.iter().filter(|span| !span["parent"].as_str().is_some_and(|parent| ids.contains(parent)));
+    let first: Vec<&Value> = first.collect();
+    let expected = [
+        "POST /v1/accounts/{account}/transfers",
+        "queue",
+        "decide",
+        "commit",
+        "message credit",
+        "POST /v1/messages/{to}",
+        "work",
+    ];
+    matches!(first[..], [first] if first["process"] == "gateway")
+        && units.len() == 2
+        && expected.iter().all(|name| values("name").contains(name))
+}
+
+/// Performs a host-side action that the browser script requests.
+async fn perform(request: &str, cluster: &Cluster, load: &mut Option<Load<Request>>) {
+    let (kind, dc, signal) = match request {
+        "please freeze" => (Kind::Control, None, Signal::SIGSTOP),
+        "please thaw" => (Kind::Control, None, Signal::SIGCONT),
+        "please kill an instance" => (Kind::Application, Some("chengdu-2"), Signal::SIGKILL),
+        "please end the load" => {
+            load.take().unwrap().stop().await.unwrap();
+            let verification = cluster.verify().await.unwrap();
+            assert!(verification.is_clean(), "{verification:?}");
+            return;
+        }
+        other => panic!("unknown request from the browser script: {other:?}"),
+    };
+    let dc: Option<DcId> = dc.map(|dc| dc.parse().unwrap());
+    for process in cluster.processes(&kind, dc.as_ref()).unwrap() {
+        process.signal(signal).unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn browser_walkthrough() {
+    let console = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../console");
+    assert!(console.join("dist/index.html").exists(), "scripts/build-console builds it");
+    let cluster = Cluster::prepare().unwrap();
+    let manifest = cluster.manifest();
+    let original = fs::read_to_string(&manifest).unwrap();
+    fs::write(&manifest, format!("approve_moves: true\n{original}")).unwrap();
+    let up = ["up", "--detach", "-o", "json", "-f", &manifest.to_string_lossy()];
+    let summary: Value = serde_json::from_str(&cluster.dujiang(&up).await.unwrap()).unwrap();
+    let text = |value: &Value| value.as_str().unwrap().to_owned();
+    let first = &summary["first_user"];
+    let login = [&summary["console"][0], &first["name"], &first["one_time_password"]].map(text);
+    let gateway = text(&summary["gateways"][0][1]);
+    cluster.wait_healthy().await.unwrap();
+    let mut load = Some(cluster.load(RATE, Mix::default(), 1).await.unwrap());
+
+    // Screenshots go to the target directory for manual review.
+    let screenshots = Path::new(env!("CARGO_TARGET_TMPDIR")).join("../console");
+    let mut walk = Command::new("node");
+    walk.arg("browser/walk.mjs").args(&login).arg(&screenshots).arg(&gateway).current_dir(&console);
+    walk.env("NODE_EXTRA_CA_CERTS", dujiang_pki::ca_file(cluster.data()));
+    walk.env("BANK_TOKEN", cluster.environment().unwrap().credentials.token());
+    let mut walk = walk.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
+    let mut responses = walk.stdin.take().unwrap();
+    let mut request = BufReader::new(walk.stdout.take().unwrap()).lines();
+    while let Some(line) = request.next_line().await.unwrap() {
+        perform(&line, &cluster, &mut load).await;
+        responses.write_all(b"done\n").await.unwrap();
+    }
+    assert!(walk.wait().await.unwrap().success(), "see {}", screenshots.display());
+
+    assert_cross_unit_trace(&cluster).await;
+    // The CLI reports the same balanced ledger as the console, with nothing in transit.
+    let report = cluster.dujiang(&["report", "bank", "trial-balance", "-o", "json"]).await.unwrap();
+    let report: Value = serde_json::from_str(&report).unwrap();
+    assert_eq!(report["status"], "ok", "{report:#}");
+    assert_eq!(report["notes"][0]["en"], "In transit between units: 0.00 CNY");
+    let total = &report["tables"][0]["footer"][0];
+    assert!(
+        total[2].is_string() && total[2] != "0.00" && total[2] == total[3],
+        "debits and credits: {total}"
+    );
+}

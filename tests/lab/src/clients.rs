@@ -1,0 +1,88 @@
+//! The lab's workloads: external clients, and clients inside each data center that reach only the local
+//! gateway.
+
+use std::error::Error;
+use std::thread::JoinHandle;
+
+use dujiang_bank_tools::load::{Load, RetryPolicy};
+use dujiang_bank_tools::request::Request;
+use dujiang_drill::Failure;
+use dujiang_drill::environment::Gateway;
+use dujiang_drill::summary::Summary;
+use dujiang_e2e::lists;
+use tokio_util::sync::CancellationToken;
+
+use crate::topology::{Lab, LabError};
+
+/// Additional clients of a load, one thread per data center.
+#[derive(Debug)]
+pub struct LocalClients {
+    stopping: CancellationToken,
+    threads: Vec<JoinHandle<Result<Result<(), Failure>, LabError>>>,
+}
+
+impl LocalClients {
+    /// Starts `rate` operations per second in each data center. They share the load's journal, so all clients
+    /// form one history.
+    pub fn start(
+        lab: &Lab,
+        load: &Load<lists::Request>,
+        gateways: Vec<Gateway>,
+        rate: u32,
+        retry: RetryPolicy,
+    ) -> Self {
+        let stopping = CancellationToken::new();
+        let threads = gateways.into_iter().map(|gateway| {
+            let network = Lab::network_of(gateway.dc.as_str());
+            let clients = load.extra_clients(vec![gateway], rate, retry, stopping.clone());
+            lab.inside(network, move || {
+                let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+                runtime
+                    .unwrap_or_else(|error| panic!("cannot start the client runtime: {error}"))
+                    .block_on(clients)
+            })
+        });
+        let threads = threads.collect();
+        Self { stopping, threads }
+    }
+
+    /// Stops the clients and waits for requests in flight.
+    pub async fn stop(self) -> Result<(), Box<dyn Error>> {
+        self.stopping.cancel();
+        for thread in self.threads {
+            let joined = tokio::task::spawn_blocking(move || thread.join()).await;
+            match joined {
+                Ok(Ok(clients)) => clients??,
+                _ => return Err("a client thread panicked".into()),
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The running workloads of both applications.
+#[derive(Debug)]
+pub struct Loads {
+    pub(crate) bank: Load<Request>,
+    pub(crate) lists: Load<lists::Request>,
+    pub(crate) local: LocalClients,
+}
+
+impl Loads {
+    /// Idempotency key prefix of the bank's load.
+    pub fn run(&self) -> &str {
+        self.bank.run()
+    }
+
+    /// Payments acknowledged so far.
+    pub fn acknowledged(&self) -> u64 {
+        self.bank.progress().acknowledged
+    }
+
+    /// Stops all clients and returns the summaries of the bank and the lists.
+    pub async fn stop(self) -> Result<(Summary, Summary), Box<dyn Error>> {
+        self.local.stop().await?;
+        let (bank, lists) = tokio::join!(self.bank.stop(), self.lists.stop());
+        Ok((bank?, lists?))
+    }
+}

@@ -1,0 +1,87 @@
+//! Enforces the dependency rules between crates that `ARCHITECTURE.md` describes.
+
+use crate::workspace::{dependencies, reachable};
+
+/// Each layer and the other layers that it may depend on. No layer depends on `tests`, and the control plane and
+/// the hosts communicate only over the network.
+const LAYERS: &[(&str, &[&str])] = &[
+    ("tests/", &["apps/", "crates/"]),
+    ("apps/bank/tools", &["apps/bank/", "crates/"]),
+    ("apps/bank/", &["crates/traffic/sdk", "crates/common/", "crates/core/"]),
+    ("crates/tools/", &["crates/"]),
+    ("crates/control/", &["crates/common/", "crates/core/"]),
+    ("crates/host/", &["crates/common/", "crates/core/"]),
+    ("crates/traffic/", &["crates/common/", "crates/core/"]),
+    ("crates/common/", &["crates/core/"]),
+    ("crates/core/", &[]),
+];
+
+/// Crates without I/O, clock or runtime.
+const PURE: &[&str] = &["crates/core/", "apps/bank/domain", "apps/bank/auditor", "tests/history"];
+
+/// Runtimes, sockets, processes and randomness, which a pure crate must not depend on even transitively.
+const IMPURE: &str = "async-trait axum deadpool etcd-client futures-util hyper hyper-util mio nix rand redb reqwest \
+    rustix socket2 tempfile tokio tokio-postgres tonic tracing tracing-subscriber";
+
+fn is_member(name: &str) -> bool {
+    name.contains('/')
+}
+
+/// Returns the transitive dependencies among `forbidden` of the crates under any of the path `prefixes`.
+fn violations(prefixes: &[&str], forbidden: &str) -> Vec<String> {
+    let graph = dependencies();
+    let mut violations = Vec::new();
+    for prefix in prefixes {
+        let crates: Vec<_> = graph.keys().filter(|name| name.starts_with(prefix)).collect();
+        assert!(!crates.is_empty(), "no crate under {prefix}");
+        for name in crates {
+            let reachable = reachable(&graph, name);
+            let matches = forbidden.split_whitespace().filter(|dependency| reachable.contains(dependency));
+            violations.extend(matches.map(|dependency| format!("{name} -> {dependency}")));
+        }
+    }
+    violations
+}
+
+#[test]
+fn dependencies_point_down_the_layers() {
+    for (name, dependencies) in dependencies().iter().filter(|(name, _)| is_member(name)) {
+        let layer = LAYERS.iter().find(|(layer, _)| name.starts_with(layer));
+        let (layer, lower) = layer.unwrap_or_else(|| panic!("{name} is in no layer"));
+        for dependency in dependencies.iter().filter(|name| is_member(name)) {
+            let allowed = lower.iter().chain([layer]).any(|prefix| dependency.starts_with(prefix));
+            assert!(allowed, "{name} must not depend on {dependency}");
+        }
+    }
+}
+
+#[test]
+fn pure_crates_have_no_io_or_runtime() {
+    assert_eq!(violations(PURE, IMPURE), [""; 0]);
+    assert_ne!(violations(&["crates/host/agent"], IMPURE), [""; 0], "the check detects an impure crate");
+}
+
+#[test]
+fn auditor_is_independent_of_the_bank() {
+    assert_eq!(violations(&["apps/bank/auditor"], "apps/bank/domain apps/bank/server"), [""; 0]);
+}
+
+#[test]
+fn traffic_plane_is_independent_of_the_control_plane() {
+    let forbidden = "crates/common/store crates/core/unit redb etcd-client";
+    assert_eq!(violations(&["crates/traffic/", "apps/bank/server"], forbidden), [""; 0]);
+}
+
+#[test]
+fn hosts_do_not_access_the_store() {
+    assert_eq!(violations(&["crates/host/"], "crates/common/store"), [""; 0]);
+}
+
+/// Checks direct dependencies only, because `pki` provides the TLS connector for PostgreSQL.
+#[test]
+fn control_plane_does_not_access_unit_databases() {
+    for (name, dependencies) in dependencies().iter().filter(|(name, _)| name.starts_with("crates/control/"))
+    {
+        assert!(!dependencies.contains("tokio-postgres"), "{name}");
+    }
+}

@@ -1,0 +1,191 @@
+//! The liveness check: a unit that can make progress serves within a bound, even while faults persist
+//! elsewhere.
+//!
+//! **A unit can make progress** if the control plane runs, every data center is *healthy* or *down*, at least
+//! two are healthy (including the home of an initializing unit), and their data proves the record's claims.
+//!
+//! *Healthy*: the agent runs and is connected to the control plane, the database and guard are not paused,
+//! the disk responds, WAL flows to and from the other healthy data centers, and slow replay has caught up.
+//!
+//! *Down*: unreachable from the control plane and, for the home, unable to obtain promises. A home whose
+//! gateway still reports is not down after an earlier failover, because flap protection then waits for an
+//! operator.
+//!
+//! Any other state is *degraded* and requires no progress: a reporting primary keeps its lease even if its
+//! standbys are unreachable.
+//!
+//! The timer restarts whenever one of these facts changes, a process restarts, or a fault hits one of the
+//! unit's databases.
+//!
+//! **A unit serves** if its primary is open under the record's epoch with enough standbys, or has just
+//! acknowledged a commit.
+
+use std::collections::BTreeMap;
+
+use dujiang_api::unit::Phase;
+use dujiang_unit::election::complete;
+
+use crate::network::Channel;
+use crate::postgres::Process;
+use crate::state::liveness::{Availability, Situation, bound};
+use crate::topology::{CONTROL_SITE, DC_COUNT, Dc, Proc, ReplicaId, dc_id, dc_index, unit_id};
+use crate::trace::{SECOND, Us};
+use crate::world::World;
+
+/// The rule's name.
+pub const RULE: &str = "a unit that can make progress serves in time";
+
+impl World {
+    /// Checks a unit against the liveness bound.
+    pub fn check_progress(&mut self, unit: usize) {
+        if self.options.liveness_at_end_only {
+            return;
+        }
+        let situation = if self.serves(unit) { None } else { self.can_progress(unit) };
+        let Some(situation) = situation else {
+            self.checker.liveness.restart(unit);
+            return;
+        };
+        let now = self.now;
+        let wait = &mut self.checker.liveness.waits[unit];
+        let since = match wait {
+            Some((before, since)) if *before == situation => *since,
+            _ => {
+                *wait = Some((situation, now));
+                return;
+            }
+        };
+        let liveness = &mut self.checker.liveness;
+        liveness.longest = liveness.longest.max(now - since);
+        if now - since > bound(&self.timing) {
+            self.violate_progress(unit, since);
+        }
+    }
+
+    fn violate_progress(&mut self, unit: usize, since: Us) {
+        let status = &self.control.unit(unit).status;
+        let (phase, home, reason) = (status.phase.clone(), status.home.clone(), status.reason.clone());
+        let claims: Vec<String> = status.claims.iter().map(crate::control::show_claim).collect();
+        let availability = self.availability(unit);
+        let notes: Vec<String> = (0..DC_COUNT)
+            .map(|dc| format!("{} ({:?})", self.describe(ReplicaId { dc, unit }), availability[dc]))
+            .collect();
+        let seconds = (self.now - since) / SECOND;
+        self.violate(RULE, || {
+            format!(
+                "{} could have served for {seconds} s and is {phase} at {home}: {reason}; claims [{}]. {}",
+                unit_id(unit),
+                claims.join("; "),
+                notes.join("; ")
+            )
+        });
+    }
+
+    /// True if the unit's primary can acknowledge now.
+    fn serves(&self, unit: usize) -> bool {
+        let status = &self.control.unit(unit).status;
+        let Some(dc) = dc_index(&status.home).filter(|_| status.phase == Phase::Serving) else {
+            return false;
+        };
+        let at = ReplicaId { dc, unit };
+        let db = self.db(at);
+        let leads = db.is_primary() && db.open && db.fence == status.epoch.0;
+        if !leads || !self.processes.runs(Proc::Postgres(at)) || self.stalled_for(dc) > 0 {
+            return false;
+        }
+        let confirms = |standby: &Dc| {
+            let peer = ReplicaId { dc: *standby, unit };
+            let sender = &db.senders[standby];
+            let connected = self.db(peer).receiver.as_ref().is_some_and(|r| r.conn == sender.conn);
+            connected
+                && sender.setting.names(*standby)
+                && self.processes.runs(Proc::Postgres(peer))
+                && self.stalled_for(*standby) == 0
+                && self.linked(Channel::Replication, dc, *standby)
+        };
+        let need = usize::from(db.file_setting.required_acks);
+        if need == 0 { !db.waits } else { db.senders.keys().filter(|dc| confirms(dc)).count() >= need }
+    }
+
+    /// The situation of a unit that can make progress; `None` if it may not be able to.
+    fn can_progress(&self, unit: usize) -> Option<Situation> {
+        if !self.processes.runs(Proc::Control) {
+            return None;
+        }
+        let availability = self.availability(unit);
+        let healthy: Vec<Dc> =
+            (0..DC_COUNT).filter(|dc| matches!(availability[*dc], Availability::Healthy(_))).collect();
+        let linked = |dc: &Dc| healthy.iter().all(|other| self.linked(Channel::Replication, *dc, *other));
+        if healthy.len() < 2 || availability.contains(&Availability::Degraded) || !healthy.iter().all(linked)
+        {
+            return None;
+        }
+        let status = &self.control.unit(unit).status;
+        let homeless = !healthy.iter().any(|dc| dc_id(*dc) == status.home);
+        if status.phase == Phase::Initializing && homeless || !self.proves(unit, &healthy) {
+            return None;
+        }
+        Some(Situation { control_incarnation: self.processes.incarnation(Proc::Control), availability })
+    }
+
+    /// True if the data in these data centers proves every claim, and one of them holds all that is claimed.
+    pub(crate) fn proves(&self, unit: usize, healthy: &[Dc]) -> bool {
+        let seen: BTreeMap<_, _> = healthy
+            .iter()
+            .filter_map(|dc| Some((dc_id(*dc), self.election_position(ReplicaId { dc: *dc, unit })?)))
+            .collect();
+        complete(&self.control.unit(unit).status.claims, &seen).is_ok_and(|complete| !complete.is_empty())
+    }
+
+    fn availability(&self, unit: usize) -> [Availability; DC_COUNT] {
+        let home = dc_index(&self.control.unit(unit).status.home);
+        std::array::from_fn(|dc| {
+            if self.is_down(dc, home == Some(dc)) {
+                if home == Some(dc) && self.may_flap(unit, dc) {
+                    Availability::Degraded
+                } else {
+                    Availability::Down
+                }
+            } else if self.is_healthy(ReplicaId { dc, unit }) {
+                Availability::Healthy(self.processes.incarnation(Proc::Agent(dc)))
+            } else {
+                Availability::Degraded
+            }
+        })
+    }
+
+    fn is_healthy(&self, at: ReplicaId) -> bool {
+        let db = self.db(at);
+        let recovering = matches!(db.process, Process::Standby | Process::Promoting);
+        let lags = self.plan.slow_replay[at.dc] && recovering && db.replayed < db.flushed;
+        self.power[at.dc]
+            && self.processes.runs(Proc::Agent(at.dc))
+            && self.linked(Channel::AgentControl, at.dc, CONTROL_SITE)
+            && !self.processes.frozen(Proc::Postgres(at))
+            && !self.processes.frozen(Proc::Guard(at))
+            && self.stalled_for(at.dc) == 0
+            && !lags
+    }
+
+    /// True if flap protection may block a failover.
+    fn may_flap(&self, unit: usize, home: Dc) -> bool {
+        self.control.unit(unit).status.last_failover.is_some()
+            && self.processes.runs(Proc::Gateway(home))
+            && self.net.passes(Channel::GatewayControl, home, CONTROL_SITE)
+    }
+
+    fn is_down(&self, dc: Dc, is_home: bool) -> bool {
+        if !self.processes.runs(Proc::Agent(dc)) {
+            return true;
+        }
+        let reachable = self.net.passes(Channel::AgentControl, dc, CONTROL_SITE);
+        // Extending the lease needs a promise from every other agent.
+        let promised = || (0..DC_COUNT).all(|other| self.linked(Channel::Promises, dc, other));
+        let alive = reachable || is_home && promised();
+        !alive
+    }
+
+    fn linked(&self, channel: Channel, one: usize, other: usize) -> bool {
+        self.net.passes(channel, one, other) && self.net.passes(channel, other, one)
+    }
+}

@@ -1,0 +1,133 @@
+//! The options of a run: its fault scenario and injected bug.
+
+use clap::ValueEnum;
+use dujiang_unit::Timing;
+
+/// The class of faults in a run.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum Scenario {
+    /// No faults; clients write.
+    Calm,
+    /// No faults; units are moved.
+    Moves,
+    /// Processes, machines and data centers die, freeze and come back; disks hang; clocks drift.
+    Crashes,
+    /// Links are cut, lossy and slow; clocks drift.
+    Partitions,
+    /// All of the above.
+    Everything,
+    /// As with crashes, and the store is replaced by a backup of an earlier moment.
+    Restored,
+}
+
+impl Scenario {
+    /// All scenarios.
+    pub const ALL: [Self; 6] =
+        [Self::Calm, Self::Moves, Self::Crashes, Self::Partitions, Self::Everything, Self::Restored];
+
+    /// True if the scenario injects faults.
+    pub fn has_faults(self) -> bool {
+        self.crashes() || self.cuts()
+    }
+
+    /// True if processes and machines fail.
+    pub fn crashes(self) -> bool {
+        matches!(self, Self::Crashes | Self::Everything | Self::Restored)
+    }
+
+    /// True if the network fails.
+    pub fn cuts(self) -> bool {
+        matches!(self, Self::Partitions | Self::Everything)
+    }
+
+    /// True if the store is replaced by a backup.
+    pub fn restores(self) -> bool {
+        self == Self::Restored
+    }
+
+    /// True if clocks run at different rates.
+    pub fn drifts(self) -> bool {
+        self.has_faults()
+    }
+
+    /// True if some units are asynchronous.
+    pub fn has_async_units(self) -> bool {
+        self != Self::Calm
+    }
+}
+
+/// A bug injected around the state machine, for mutation testing of the invariants.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
+pub enum InjectedBug {
+    /// The control plane omits the lease margin.
+    SkipMargin,
+    /// A primary stops waiting for a lost standby before the record says so.
+    RelaxBeforeRecording,
+    /// Replicas report their replay position as their flush position.
+    ReplayPosition,
+    /// Agents report a replica as detached while its WAL receiver runs.
+    KeepReceivers,
+    /// Unreachable replicas are treated as stopped.
+    UnknownIsAbsent,
+    /// A restarted control plane ignores earlier leases.
+    ForgetGrants,
+    /// A sync set is confirmed from `pg_stat_replication` alone.
+    ConfirmByStatistics,
+    /// An application treats a cancelled replication wait as success.
+    TrustCancelled,
+    /// An application acknowledges a retried key without waiting for replication.
+    ReplayAtOnce,
+    /// An agent promotes twice in one epoch.
+    LeadTwice,
+    /// Elections wait for unreachable data centers.
+    WaitForAll,
+    /// An agent does not detach a replica from a home it cannot reach.
+    DetachIfReached,
+}
+
+/// Options of a run.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// The class of faults.
+    pub scenario: Scenario,
+    /// Keep a trace.
+    pub trace: bool,
+    /// The injected bug, if any.
+    pub injected_bug: Option<InjectedBug>,
+    /// Guards may be frozen too: then only the quorum is left to prevent a split brain.
+    pub freezes_guards: bool,
+    /// Check liveness only after healing.
+    pub liveness_at_end_only: bool,
+}
+
+impl Options {
+    /// A scenario without injected bugs.
+    pub fn new(scenario: Scenario) -> Self {
+        Self {
+            scenario,
+            trace: false,
+            injected_bug: None,
+            freezes_guards: scenario == Scenario::Everything,
+            // After a restore a unit waits for all of its replicas, which is known to take long.
+            liveness_at_end_only: scenario == Scenario::Restored,
+        }
+    }
+
+    /// Injects a bug.
+    #[must_use]
+    pub fn with(self, bug: InjectedBug) -> Self {
+        Self { injected_bug: Some(bug), ..self }
+    }
+
+    /// True if that bug is injected.
+    pub fn has_bug(&self, bug: InjectedBug) -> bool {
+        self.injected_bug == Some(bug)
+    }
+
+    /// The run's timeouts.
+    pub fn timing(&self) -> Timing {
+        let timing = Timing::default();
+        let margin_ms = if self.has_bug(InjectedBug::SkipMargin) { 0 } else { timing.margin_ms };
+        Timing { margin_ms, ..timing }
+    }
+}

@@ -1,0 +1,227 @@
+//! Generates the fault schedule of a run from its seed.
+
+use std::ops::Range;
+
+use rand::RngExt;
+use rand_chacha::ChaCha8Rng;
+
+use crate::network::{Channel, Cut};
+use crate::state::liveness::bound;
+use crate::topology::{CONTROL_SITE, DC_COUNT, Dc, Proc, ReplicaId, SITE_COUNT};
+use crate::trace::{MS, SECOND, Us};
+use crate::{Options, Scenario};
+
+/// Recovery deadline after healing. Covers an election, a timed-out promotion, a failed rewind, a clone and
+/// joining the sync set.
+const RECOVERY_MAX: Us = 60 * SECOND;
+/// Probability that a data center stays down until healing.
+const ABSENCE: f64 = 0.15;
+/// Maximum duration of any other fault.
+const FAULT_MAX: Us = 12 * SECOND;
+
+/// The start or end of a fault.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Fault {
+    /// A process dies (SIGKILL).
+    Crash(Proc),
+    /// A process is stopped (SIGSTOP) for a duration.
+    Freeze(Proc, Us),
+    /// The process continues (SIGCONT).
+    Thaw(Proc),
+    /// All processes of a machine pause for a duration; its clock keeps running.
+    Pause(Dc, Us),
+    /// The machine resumes.
+    Resume(Dc),
+    /// A data center loses power for a duration.
+    PowerOff(Dc, Us),
+    /// It has power again.
+    PowerOn(Dc),
+    /// Links are cut for a duration.
+    Cut(Cut, Us),
+    /// The links are restored.
+    Reconnect(Cut),
+    /// A data center's disk stalls for a duration.
+    Stall(Dc, Us),
+    /// A session of a database is cancelled while it waits.
+    Cancel(ReplicaId),
+    /// A database removes the log its standbys may still need.
+    LoseSlot(ReplicaId),
+    /// The store is written to a backup.
+    Backup,
+    /// The control plane ends, and the store is replaced by that backup.
+    Restore,
+}
+
+/// The fault schedule of a run.
+#[derive(Debug, Clone)]
+pub struct Plan {
+    pub(crate) faults: Vec<(Us, Fault)>,
+    pub(crate) moves: Vec<Us>,
+    /// No new fault starts after this time.
+    pub(crate) faults_end: Us,
+    /// A data center stays down for longer than the liveness bound.
+    pub absence: bool,
+    /// When all faults are healed.
+    pub heal: Us,
+    /// When the run ends at the latest.
+    pub end: Us,
+    /// Databases and agents are fast, so that only leases delay a promotion.
+    pub fast: bool,
+    /// Data centers with delayed WAL delivery.
+    pub slow_link: [bool; DC_COUNT],
+    /// Data centers whose standbys replay slowly.
+    pub slow_replay: [bool; DC_COUNT],
+    /// Probability, per mille, of a fault at an agent's action or a controller's decision.
+    pub(crate) at_step: u32,
+    pub(crate) noise: (f64, f64, f64),
+}
+
+impl Plan {
+    /// Draws a plan.
+    pub fn new(rng: &mut ChaCha8Rng, options: &Options, units: usize) -> Self {
+        let scenario = options.scenario;
+        let begin = rng.random_range(3 * SECOND..8 * SECOND);
+        let calm = begin + rng.random_range(10 * SECOND..30 * SECOND);
+        let mut faults = draw_faults(rng, options, units, begin..calm);
+        let absence = scenario.has_faults() && rng.random_bool(ABSENCE);
+        let mut heal = calm;
+        if absence {
+            heal += FAULT_MAX + bound(&options.timing()) + rng.random_range(SECOND..8 * SECOND);
+            let time = rng.random_range(begin..calm);
+            faults.push((time, draw_absence(rng, scenario, heal - time)));
+        }
+        if scenario.restores() {
+            // Some time apart, so that units may have moved, failed over and moved back in between.
+            for _ in 0..rng.random_range(1..=2) {
+                let backup = rng.random_range(begin / 2..calm);
+                faults.push((backup, Fault::Backup));
+                faults.push((rng.random_range(backup..heal.max(backup + SECOND)), Fault::Restore));
+            }
+        }
+        faults.sort_by_key(|(time, _)| *time);
+        let moves = if scenario == Scenario::Calm { 0 } else { rng.random_range(0..=6) };
+        let lossy = scenario.cuts() && rng.random_bool(0.5);
+        let noise = if lossy {
+            (rng.random_range(0.0..0.2), rng.random_range(0.0..0.1), rng.random_range(0.0..0.03))
+        } else {
+            (0.0, 0.0, 0.0)
+        };
+        Self {
+            faults,
+            faults_end: calm,
+            absence,
+            moves: (0..moves).map(|_| rng.random_range(begin..heal)).collect(),
+            heal,
+            end: heal + RECOVERY_MAX,
+            fast: rng.random_bool(0.5),
+            slow_link: std::array::from_fn(|_| scenario.has_faults() && rng.random_bool(0.3)),
+            slow_replay: std::array::from_fn(|_| scenario != Scenario::Calm && rng.random_bool(0.3)),
+            at_step: if scenario.crashes() && rng.random_bool(0.7) { rng.random_range(1..=15) } else { 0 },
+            noise,
+        }
+    }
+}
+
+fn draw_faults(rng: &mut ChaCha8Rng, options: &Options, units: usize, when: Range<Us>) -> Vec<(Us, Fault)> {
+    let count = if options.scenario.has_faults() { rng.random_range(1..=10) } else { 0 };
+    let mut faults: Vec<(Us, Fault)> = Vec::new();
+    for _ in 0..count {
+        // Correlated faults: some closely follow the previous one.
+        let after = faults.last().filter(|_| rng.random_bool(0.4)).map(|(time, _)| *time);
+        let time = match after {
+            Some(time) => time + rng.random_range(0..2_500 * MS),
+            None => rng.random_range(when.clone()),
+        };
+        faults.push((time, draw(rng, options, units)));
+    }
+    faults
+}
+
+/// Takes a data center down by power loss, pause or isolation.
+fn draw_absence(rng: &mut ChaCha8Rng, scenario: Scenario, duration: Us) -> Fault {
+    let dc = rng.random_range(0..DC_COUNT);
+    match rng.random_range(0..4) {
+        0..=1 if scenario.crashes() => Fault::PowerOff(dc, duration),
+        2 if scenario.crashes() => Fault::Pause(dc, duration),
+        _ if scenario.cuts() => Fault::Cut(isolation(dc), duration),
+        _ => Fault::PowerOff(dc, duration),
+    }
+}
+
+fn random_replica(rng: &mut ChaCha8Rng, units: usize) -> ReplicaId {
+    ReplicaId { dc: rng.random_range(0..DC_COUNT), unit: rng.random_range(0..units) }
+}
+
+fn random_process(rng: &mut ChaCha8Rng, units: usize, with_guards: bool) -> Proc {
+    match rng.random_range(0..10) {
+        0..=1 => Proc::Control,
+        2..=4 => Proc::Agent(rng.random_range(0..DC_COUNT)),
+        5 if with_guards => Proc::Guard(random_replica(rng, units)),
+        5..=8 => Proc::Postgres(random_replica(rng, units)),
+        _ => Proc::Gateway(rng.random_range(0..DC_COUNT)),
+    }
+}
+
+pub(crate) fn random_duration(rng: &mut ChaCha8Rng) -> Us {
+    if rng.random_bool(0.5) {
+        rng.random_range(10 * MS..1_500 * MS)
+    } else {
+        rng.random_range(SECOND..FAULT_MAX)
+    }
+}
+
+fn draw(rng: &mut ChaCha8Rng, options: &Options, units: usize) -> Fault {
+    let scenario = options.scenario;
+    let duration = random_duration(rng);
+    loop {
+        let fault = match rng.random_range(0..12) {
+            0..=1 if scenario.crashes() => Fault::Crash(random_process(rng, units, true)),
+            2..=3 if scenario.crashes() => {
+                Fault::Freeze(random_process(rng, units, options.freezes_guards), duration)
+            }
+            4 if scenario.crashes() => Fault::Pause(rng.random_range(0..DC_COUNT), duration),
+            5 if scenario.crashes() => Fault::PowerOff(rng.random_range(0..DC_COUNT), duration),
+            6..=8 if scenario.cuts() => Fault::Cut(random_cut(rng), duration),
+            9 if scenario.crashes() => Fault::Stall(rng.random_range(0..DC_COUNT), duration.min(8 * SECOND)),
+            10 => Fault::Cancel(random_replica(rng, units)),
+            11 => Fault::LoseSlot(random_replica(rng, units)),
+            _ => continue,
+        };
+        return fault;
+    }
+}
+
+/// A cut of one site from one other or from all, of one channel or all, one-way or both ways.
+fn random_cut(rng: &mut ChaCha8Rng) -> Cut {
+    let site = rng.random_range(0..=CONTROL_SITE);
+    let others: Vec<usize> = if rng.random_bool(0.5) {
+        (0..SITE_COUNT).filter(|other| *other != site).collect()
+    } else {
+        vec![(site + rng.random_range(1..=CONTROL_SITE)) % (CONTROL_SITE + 1)]
+    };
+    let channels = if rng.random_bool(0.5) {
+        Channel::ALL.to_vec()
+    } else {
+        vec![Channel::ALL[rng.random_range(0..Channel::ALL.len())]]
+    };
+    let direction = rng.random_range(0..4);
+    let mut links = Vec::new();
+    for other in others {
+        if direction != 0 {
+            links.push((site, other));
+        }
+        if direction != 1 {
+            links.push((other, site));
+        }
+    }
+    Cut { channels, links }
+}
+
+/// Isolates a data center in both directions.
+pub(crate) fn isolation(dc: Dc) -> Cut {
+    let others = (0..SITE_COUNT).filter(|other| *other != dc);
+    Cut {
+        channels: Channel::ALL.to_vec(),
+        links: others.flat_map(|other| [(dc, other), (other, dc)]).collect(),
+    }
+}

@@ -1,0 +1,43 @@
+//! State of a simulated gateway: its routing table and its held and forwarded requests.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use dujiang_api::{DcId, Epoch, Revision};
+
+use crate::trace::Us;
+
+/// One gateway.
+#[derive(Debug, Clone)]
+pub struct Gateway {
+    /// On disk: version of the table and the table.
+    pub(crate) table: (Revision, Vec<Route>),
+    /// Forwarded requests awaiting a response, with their unit.
+    pub(crate) in_flight: BTreeMap<u64, usize>,
+    /// Requests waiting, by unit.
+    pub(crate) held: Vec<VecDeque<u64>>,
+    /// When each request known here arrived.
+    pub(crate) arrived: BTreeMap<u64, Us>,
+}
+
+impl Gateway {
+    /// A gateway without a table.
+    pub fn new(units: usize) -> Self {
+        Self {
+            table: (Revision(0), Vec::new()),
+            in_flight: BTreeMap::new(),
+            held: vec![VecDeque::new(); units],
+            arrived: BTreeMap::new(),
+        }
+    }
+}
+
+/// A unit's entry in the routing table.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Route {
+    /// Its home.
+    pub home: DcId,
+    /// Its epoch.
+    pub epoch: Epoch,
+    /// True if its requests are to be held.
+    pub hold: bool,
+}

@@ -1,0 +1,162 @@
+//! State of a simulated agent and its guards.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use dujiang_api::Epoch;
+use dujiang_api::report::ReplicaReport;
+use dujiang_api::unit::{SyncSet, Unit};
+use dujiang_unit::Timing;
+use dujiang_unit::agent::Action;
+use dujiang_unit::lease::{HeldLease, Promises};
+
+use crate::postgres::{Mismatch, Setting};
+use crate::topology::Dc;
+use crate::trace::Us;
+
+/// A replica's guard, which kills the primary when its lease expires.
+#[derive(Debug, Clone, Copy, Default)]
+pub struct Guard {
+    /// The last lease received: epoch and expiry on the local clock.
+    pub lease: Option<(Epoch, u64)>,
+    /// When its timer fires next.
+    pub timer: Option<Us>,
+}
+
+impl Guard {
+    /// Clears the state, as for a new guard process.
+    pub fn reset(&mut self) {
+        *self = Self::default();
+    }
+}
+
+/// A round of promise requests.
+#[derive(Debug, Clone)]
+pub(crate) struct Round {
+    pub(crate) number: u64,
+    pub(crate) epoch: Epoch,
+    pub(crate) sent_ms: u64,
+    pub(crate) missing: BTreeSet<Dc>,
+}
+
+/// An agent's state for one replica.
+#[derive(Debug, Clone)]
+pub struct Replica {
+    // Durable: the state file.
+    /// The highest epoch acted on.
+    pub epoch_seen: Epoch,
+    /// The highest epoch the data was promoted under.
+    pub primary_epoch: Option<Epoch>,
+    /// Recently cached records; a restarted agent may load any of them.
+    pub(crate) cached: VecDeque<Unit>,
+
+    // Volatile.
+    /// The record loaded at startup, used for promises until a current one arrives.
+    pub(crate) startup_record: Option<Unit>,
+    /// The latest record seen.
+    pub record: Option<Unit>,
+    /// The lease held.
+    pub lease: Option<HeldLease>,
+    /// Promises given.
+    pub promises: Promises,
+    /// The state file is being written.
+    pub persisting: bool,
+    /// Epoch and start of a promotion. No other action starts until the fence is written.
+    pub promoting: Option<(Epoch, Us)>,
+    /// The background task.
+    pub busy: Option<&'static str>,
+    /// Learned when the database failed to follow.
+    pub mismatch: Option<Mismatch>,
+    /// The set that is being confirmed, and from which record on.
+    pub confirming: Option<(Setting, Option<usize>)>,
+    /// The set confirmed.
+    pub confirmed: Option<SyncSet>,
+    /// The index of the last probe and when it was written; when one last came back.
+    pub probe: Option<(usize, Us)>,
+    /// When a real write last came back.
+    pub probed: Us,
+    /// The last action, to deduplicate trace lines.
+    pub last_action: Option<Action>,
+    /// The next report.
+    pub report: Option<ReplicaReport>,
+    /// Injected bug: reports as detached while its WAL receiver runs.
+    pub pretends_detached: bool,
+    pub(crate) round: Option<Round>,
+}
+
+impl Replica {
+    pub(crate) fn new(
+        state: (Epoch, Option<Epoch>),
+        written: VecDeque<Unit>,
+        now_ms: u64,
+        timing: &Timing,
+    ) -> Self {
+        Self {
+            epoch_seen: state.0,
+            primary_epoch: state.1,
+            cached: written,
+            startup_record: None,
+            record: None,
+            lease: None,
+            promises: Promises::after_start(now_ms, timing),
+            persisting: false,
+            promoting: None,
+            busy: None,
+            mismatch: None,
+            confirming: None,
+            confirmed: None,
+            probe: None,
+            probed: 0,
+            last_action: None,
+            report: None,
+            pretends_detached: false,
+            round: None,
+        }
+    }
+
+    /// The record on which promises are based.
+    pub(crate) fn promise_record(&self) -> Option<&Unit> {
+        self.record
+            .as_ref()
+            .or(self.startup_record.as_ref())
+            .filter(|unit| unit.status.epoch >= self.epoch_seen)
+    }
+}
+
+/// One data center's agent with the guards it has started.
+#[derive(Debug)]
+pub struct Agent {
+    pub(crate) session: u64,
+    pub(crate) sequence: u64,
+    /// When recent reports were sent, by this machine's clock.
+    pub(crate) sent: BTreeMap<u64, u64>,
+    /// When the control plane last responded, on the local clock.
+    pub(crate) last_response_ms: u64,
+    /// State by unit.
+    pub replicas: Vec<Replica>,
+    pub(crate) guards: Vec<Guard>,
+}
+
+impl Agent {
+    /// An agent that was never started.
+    pub fn new(units: usize, timing: &Timing) -> Self {
+        let replica = Replica::new((Epoch(0), None), VecDeque::new(), 0, timing);
+        Self {
+            session: 0,
+            sequence: 0,
+            sent: BTreeMap::new(),
+            last_response_ms: 0,
+            replicas: vec![replica; units],
+            guards: vec![Guard::default(); units],
+        }
+    }
+
+    /// Mutable access to a unit's guard.
+    pub fn guard_mut(&mut self, unit: usize) -> &mut Guard {
+        &mut self.guards[unit]
+    }
+
+    /// Records why the database cannot stream from its upstream.
+    pub fn set_mismatch(&mut self, unit: usize, mismatch: Option<Mismatch>) {
+        self.replicas[unit].mismatch = mismatch;
+    }
+}

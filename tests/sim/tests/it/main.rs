@@ -1,0 +1,4 @@
+//! Integration tests of `dujiang-sim`.
+
+mod mutations;
+mod seeds;

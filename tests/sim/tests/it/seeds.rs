@@ -1,0 +1,106 @@
+//! Runs fixed seed ranges of every scenario. A failure prints the command that reproduces it.
+
+use std::ops::Range;
+use std::sync::atomic::{AtomicU64, Ordering};
+
+use dujiang_sim::{Options, Scenario, run, run_many};
+
+/// How many seeds each scenario runs.
+const COUNTS: [(Scenario, u64); 6] = [
+    (Scenario::Calm, 200),
+    (Scenario::Moves, 300),
+    (Scenario::Crashes, 600),
+    (Scenario::Partitions, 500),
+    (Scenario::Everything, 600),
+    (Scenario::Restored, 600),
+];
+/// Distinct seeds over all scenarios, at least.
+const DISTINCT_MIN: u64 = 2_000;
+
+/// A scenario's seed range. Ranges are disjoint, because equal seeds start with the same choices.
+fn seeds_of(scenario: Scenario) -> Range<u64> {
+    let mut first = 1;
+    for (other, count) in COUNTS {
+        if other == scenario {
+            return first..first + count;
+        }
+        first += count;
+    }
+    panic!("{scenario:?} has no seeds");
+}
+
+/// Runs a scenario's seeds and asserts that they exercised the system.
+fn check_scenario(scenario: Scenario) {
+    let Range { start, end } = seeds_of(scenario);
+    let seeds = end - start;
+    let (acknowledged, absences) = (AtomicU64::new(0), AtomicU64::new(0));
+    let failed = run_many(start, seeds, &Options::new(scenario), |outcome| {
+        acknowledged.fetch_add(outcome.acknowledged as u64, Ordering::Relaxed);
+        absences.fetch_add(outcome.long_absence.into(), Ordering::Relaxed);
+    });
+    let name = format!("{scenario:?}").to_lowercase();
+    if let Some(failed) = failed {
+        let detail = failed.violation.map_or_else(String::new, |v| format!("{}: {}", v.rule, v.detail));
+        let again = format!("cargo run -p dujiang-sim -- --scenario {name} --seed {} --trace", failed.seed);
+        panic!("seed {} breaks {detail}\n{again}", failed.seed);
+    }
+    assert!(acknowledged.into_inner() > seeds * 50, "hardly any write was acknowledged in {name}");
+    // Liveness is only tested by long outages.
+    let enough = !scenario.has_faults() || absences.into_inner() * 10 > seeds;
+    assert!(enough, "hardly any data center stayed away for long in {name}");
+}
+
+#[test]
+fn seed_ranges_are_disjoint() {
+    let mut next = 1;
+    for scenario in Scenario::ALL {
+        let seeds = seeds_of(scenario);
+        assert!(seeds.start == next && !seeds.is_empty(), "{scenario:?} runs {seeds:?}");
+        next = seeds.end;
+    }
+    assert!(next > DISTINCT_MIN, "only {} distinct seeds are run", next - 1);
+}
+
+#[test]
+fn calm() {
+    check_scenario(Scenario::Calm);
+}
+
+#[test]
+#[ignore = "full: hundreds of simulator seeds"]
+fn moves() {
+    check_scenario(Scenario::Moves);
+}
+
+#[test]
+#[ignore = "full: hundreds of simulator seeds"]
+fn crashes() {
+    check_scenario(Scenario::Crashes);
+}
+
+#[test]
+#[ignore = "full: hundreds of simulator seeds"]
+fn partitions() {
+    check_scenario(Scenario::Partitions);
+}
+
+#[test]
+fn everything() {
+    check_scenario(Scenario::Everything);
+}
+
+#[test]
+#[ignore = "full: hundreds of simulator seeds"]
+fn restored() {
+    check_scenario(Scenario::Restored);
+}
+
+#[test]
+fn runs_are_deterministic() {
+    for scenario in Scenario::ALL {
+        let options = Options { trace: true, ..Options::new(scenario) };
+        let (first, second) = (run(7, &options), run(7, &options));
+        assert!(first.trace.len() > 20);
+        assert!(first.trace == second.trace, "{scenario:?}: seed 7 took two different courses");
+    }
+}
