@@ -1,6 +1,19 @@
 <!-- The application shell: sign-in, sidebar, and the lifetime of the shared stores. -->
 <script lang="ts">
   import { untrack } from 'svelte';
+  import { trackActivity } from './api/activity';
+  import { alerts } from './api/alerts.svelte';
+  import { discovery } from './api/discovery.svelte';
+  import { live } from './api/live.svelte';
+  import { session } from './api/session.svelte';
+  import ConnectionBanner from './components/shell/ConnectionBanner.svelte';
+  import Sidebar from './components/shell/Sidebar.svelte';
+  import Loading from './components/ui/Loading.svelte';
+  import { language, t } from './i18n/index.svelte';
+  import OverviewPage from './pages/OverviewPage.svelte';
+  import SignInPage from './pages/SignInPage.svelte';
+  import { interceptLink, route } from './router.svelte';
+  import { theme } from './theme.svelte';
 
   const user = $derived(session.current?.must_change_password ? '' : session.user);
   const canReadAlerts = $derived(!!user && session.can('metrics.read'));
@@ -57,13 +70,37 @@
 {/if}
 
 <style>
-  .connecting { padding-top: 30vh; text-align: center; }
-  .skip { position: absolute; top: var(--s2); left: -999px; z-index: 2; padding: var(--s2) var(--s3); background: var(--surface); }
-  .skip:focus { left: var(--s2); }
-  main { max-width: var(--page); margin: auto; padding: var(--s4) var(--s3) var(--s6); outline: none; }
-  .stale { filter: grayscale(1); }
+  .connecting {
+    padding-top: 30vh;
+    text-align: center;
+  }
+  .skip {
+    position: absolute;
+    top: var(--s2);
+    left: -999px;
+    z-index: 2;
+    padding: var(--s2) var(--s3);
+    background: var(--surface);
+  }
+  .skip:focus {
+    left: var(--s2);
+  }
+  main {
+    max-width: var(--page);
+    margin: auto;
+    padding: var(--s4) var(--s3) var(--s6);
+    outline: none;
+  }
+  .stale {
+    filter: grayscale(1);
+  }
   @media (width >= 900px) {
-    .shell { display: grid; grid-template-columns: var(--sidebar) minmax(0, 1fr); }
-    main { padding: var(--s5); }
+    .shell {
+      display: grid;
+      grid-template-columns: var(--sidebar) minmax(0, 1fr);
+    }
+    main {
+      padding: var(--s5);
+    }
   }
 </style>

@@ -2,6 +2,4 @@
 const files = import.meta.glob<string>('../../docs/runbooks/*.md', { eager: true, import: 'default' });
 
 /** Trusted HTML by alert name. */
-export const runbooks = new Map(
-  Object.entries(files).map(([path, html]) => [path.replace(/^.*\/(.+)\.md$/, '$1'), html]),
-);
+export const runbooks = new Map(Object.entries(files).map(([path, html]) => [path.replace(/^.*\/(.+)\.md$/, '$1'), html]));

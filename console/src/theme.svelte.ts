@@ -1,4 +1,5 @@
 /** The color theme: the system preference, unless the user overrides it. */
+
 export type Theme = 'light' | 'dark';
 
 const KEY = 'dujiang.theme';

@@ -1,4 +1,10 @@
 /** Alerts from Prometheus and silences from Alertmanager, polled once for all pages. */
+import { activeAlerts, findSilence } from '../model/alert';
+import type { Alert, AlertmanagerAlert, Labels, RuleGroup, Silence } from '../model/prometheus';
+import { get, send } from './http';
+import { live } from './live.svelte';
+import { Query } from './request.svelte';
+import { SCRAPE_INTERVAL_MS, prometheus } from './telemetry';
 
 const fetchRules = async () => (await prometheus<{ groups: RuleGroup[] }>('rules', { type: 'alert' })).groups;
 

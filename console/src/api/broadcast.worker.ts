@@ -1,4 +1,5 @@
 /** Shared worker that holds the event connections of all tabs. */
+import { Broadcast } from './broadcast';
 
 const broadcast = new Broadcast();
 addEventListener('connect', (event) => {

@@ -1,4 +1,8 @@
 /** The server's resource kinds and workflows, and the user's permissions on them. */
+import { type JsonSchema, targetParameter } from '../model/schema';
+import type { Discovery, KindInfo, WorkflowInfo } from './generated';
+import { get } from './http';
+import { Query } from './request.svelte';
 
 /** Picks up server upgrades and role changes, and retries failures. */
 const REFRESH_MS = 30_000;

@@ -1,4 +1,6 @@
 /** HTTP client for the API server: JSON, CSRF tokens, timeouts and RFC 9457 errors. */
+import { isUserActive } from './activity';
+import type { Problem } from './generated';
 
 /** Problem details from the server, or from the console itself with status 0. */
 export type ErrorDetails = Omit<Problem, 'type'>;
@@ -33,7 +35,10 @@ export async function fetchJson<T>(
     throw new ApiError(unreachable);
   });
   // A body that is not JSON comes from a proxy.
-  const json = await response.text().then((text) => (text ? JSON.parse(text) : undefined)).catch(() => null);
+  const json = await response
+    .text()
+    .then((text) => (text ? JSON.parse(text) : undefined))
+    .catch(() => null);
   if (response.ok && json !== null) return { value: json as T, ageMs: Number(response.headers.get('age')) * 1_000 };
   const problem: ErrorDetails = json ?? { ...unreachable, status: response.status };
   if (['session.required', 'password.expired'].includes(problem.code) && path !== '/v1/session') credentials.onUnauthorized();

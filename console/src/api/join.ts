@@ -1,11 +1,13 @@
 /** Creates host join tokens. The private key is generated in the browser; the server sees only a PKCS #10 request. */
+import type { JoinToken, JoinTokenResponse } from './generated';
+import { ApiError, send } from './http';
 
 /** Returns the token's record and the shell command that joins a host. */
 export async function createJoinToken(dc: string, hours: number): Promise<{ command: string; token: JoinToken }> {
   const { request, key } = await signingRequest();
   const body = { dc, ttl_s: hours * 3_600, request: `${PEM_HEADER}\n${base64(request)}\n${PEM_FOOTER}\n` };
   const { token, certificate, control } = await send<JoinTokenResponse>('POST', '/v1/tokens', body);
-  const parts = [certificate.certificate, certificate.authority].map((pem) => pem.replace(/-----[^-]+-----|\s/g, ''));
+  const parts = [certificate.certificate, certificate.ca_certificate].map((pem) => pem.replace(/-----[^-]+-----|\s/g, ''));
   const secret = `dujiang-join-1.${[...parts, base64(key)].join('.')}`;
   const file = `${dc}.token`;
   // A shell builtin writes the secret to a file, which keeps it out of the process list.

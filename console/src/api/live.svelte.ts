@@ -1,4 +1,12 @@
 /** The platform's current state, fed by the status and resource watches. All pages share it. */
+import { listInstances } from '../model/application';
+import { type RecentMove, trackMoves } from '../model/moves';
+import { newestFirst } from '../model/operation';
+import type { Resource } from '../model/resource';
+import { Traffic } from '../model/traffic';
+import type { Application, DataCenter, Deleted, Operation, Status } from './generated';
+import { session } from './session.svelte';
+import { Stream } from './stream';
 
 const STATUS_WATCH = '/v1/status/watch';
 const RESOURCE_WATCH = '/v1/watch?kinds=datacenters,applications,operations';

@@ -1,5 +1,6 @@
 /** Reactive state of API requests: `Query` for reads and `Mutation` for user actions. */
 import { untrack } from 'svelte';
+import { ApiError, type ErrorDetails } from './http';
 
 /** The result of the latest read. Responses to superseded reads are discarded. */
 export class Query<T> {

@@ -1,4 +1,7 @@
 /** Requests to the generic resource and operation endpoints. */
+import type { Resource, ResourceDraft } from '../model/resource';
+import type { Operation, OperationResponse } from './generated';
+import { ApiError, apiPath, get, precondition, send } from './http';
 
 const dryRunQuery = (dryRun: boolean) => (dryRun ? '?dry_run=true' : '');
 

@@ -1,4 +1,6 @@
 /** The user's session: password and OIDC sign-in, permissions and sign-out. */
+import type { OidcRedirect, Session } from './generated';
+import { ApiError, credentials, get, send } from './http';
 
 const RETRY_MS = 2_000;
 

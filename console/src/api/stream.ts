@@ -1,4 +1,5 @@
 /** A reconnecting subscription to server-sent events. */
+import { Broadcast, type BroadcastMessage, type Subscription } from './broadcast';
 
 interface Options {
   /** The endpoints. Evaluated on each reconnect, because permissions may have changed. */

@@ -1,4 +1,11 @@
 /** Metric and log queries. */
+import type { LogPage } from '../model/log';
+import type { Panel } from '../model/panels';
+import type { Matrix, Vector } from '../model/prometheus';
+import type { TimeRange } from '../model/range';
+import { queryString } from '../model/routes';
+import { type ChartData, alignRange, toChartData } from '../model/series';
+import { ApiError, get } from './http';
 
 export const SCRAPE_INTERVAL_MS = 10_000;
 const QUERY_TIMEOUT_MS = 30_000;

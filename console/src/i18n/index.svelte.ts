@@ -1,4 +1,9 @@
 /** Language selection and localized formatting. */
+import type { Operation, ReportSpec } from '../api/generated';
+import { formatBytes, formatCompact, formatNumber } from '../model/format';
+import type { Panel } from '../model/panels';
+import { type Messages, en } from './en';
+import { zh } from './zh';
 
 const catalogs = { en, zh } satisfies Record<string, Messages>;
 

@@ -1,5 +1,10 @@
 <!-- Toolbar button that issues access tokens for an application without an external identity provider. -->
 <script lang="ts">
+  import { live } from '../api/live.svelte';
+  import AppTokenDialog from '../components/access/AppTokenDialog.svelte';
+  import ActionButton from '../components/ui/ActionButton.svelte';
+  import { t } from '../i18n/index.svelte';
+
   let { name }: { name: string } = $props();
 </script>
 

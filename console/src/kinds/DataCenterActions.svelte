@@ -1,5 +1,11 @@
 <!-- Toolbar buttons of a data center: drain or undrain, and drill. -->
 <script lang="ts">
+  import { live } from '../api/live.svelte';
+  import DrainDialog from '../components/operations/DrainDialog.svelte';
+  import DrillButton from '../components/operations/DrillButton.svelte';
+  import ActionButton from '../components/ui/ActionButton.svelte';
+  import { t } from '../i18n/index.svelte';
+
   let { name }: { name: string } = $props();
 
   const type = $derived(live.status?.drained?.[name] ? 'undrain' : 'drain');

@@ -1,5 +1,20 @@
 <!-- Overview tab of a data center: host metrics, databases, instances, operations, join tokens and logs. -->
 <script lang="ts">
+  import { live } from '../api/live.svelte';
+  import { session } from '../api/session.svelte';
+  import JoinTokens from '../components/access/JoinTokens.svelte';
+  import RelatedOperations from '../components/operations/RelatedOperations.svelte';
+  import DatabaseTable from '../components/resources/DatabaseTable.svelte';
+  import InstanceTable from '../components/resources/InstanceTable.svelte';
+  import MetricPanels from '../components/telemetry/MetricPanels.svelte';
+  import RecentLogs from '../components/telemetry/RecentLogs.svelte';
+  import Properties from '../components/ui/Properties.svelte';
+  import Section from '../components/ui/Section.svelte';
+  import { t } from '../i18n/index.svelte';
+  import { listDatabases } from '../model/database';
+  import { formatTime } from '../model/format';
+  import { panelsOf } from '../model/panels';
+
   let { name }: { name: string } = $props();
 
   const agent = $derived(live.status?.agents[name]);

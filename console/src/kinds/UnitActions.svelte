@@ -1,5 +1,12 @@
 <!-- Toolbar buttons of a unit: move, drill and preflight check. -->
 <script lang="ts">
+  import { live } from '../api/live.svelte';
+  import DrillButton from '../components/operations/DrillButton.svelte';
+  import MoveButton from '../components/operations/MoveButton.svelte';
+  import PreflightDialog from '../components/operations/PreflightDialog.svelte';
+  import ActionButton from '../components/ui/ActionButton.svelte';
+  import { t } from '../i18n/index.svelte';
+
   let { name }: { name: string } = $props();
 
   const view = $derived(live.status?.units[name]);

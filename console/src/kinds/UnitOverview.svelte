@@ -1,5 +1,21 @@
 <!-- Overview tab of a unit: warnings, topology, replicas, metrics, operations and logs. -->
 <script lang="ts">
+  import { live } from '../api/live.svelte';
+  import EventTimeline from '../components/operations/EventTimeline.svelte';
+  import RelatedOperations from '../components/operations/RelatedOperations.svelte';
+  import DatabaseTable from '../components/resources/DatabaseTable.svelte';
+  import NoticeList from '../components/resources/NoticeList.svelte';
+  import MetricPanels from '../components/telemetry/MetricPanels.svelte';
+  import RecentLogs from '../components/telemetry/RecentLogs.svelte';
+  import Topology from '../components/topology/Topology.svelte';
+  import Section from '../components/ui/Section.svelte';
+  import { operationTitle, t } from '../i18n/index.svelte';
+  import { databasesOf } from '../model/database';
+  import { collectNotices } from '../model/notices';
+  import { affects } from '../model/operation';
+  import { panelsOf } from '../model/panels';
+  import { pathTo } from '../model/routes';
+
   let { name }: { name: string } = $props();
 
   const view = $derived(live.status?.units[name]);

@@ -1,5 +1,14 @@
 /** Optional extensions of the generic resource pages, by plural. They add observed state that resource documents lack. */
 import type { Component } from 'svelte';
+import type { Condition, KindInfo, Status } from '../api/generated';
+import { live } from '../api/live.svelte';
+import { formatRate, t, translate } from '../i18n/index.svelte';
+import { INSTANCE_TONES, applicationNames } from '../model/application';
+import { DATA_CENTER_TONES, dataCenterState } from '../model/datacenter';
+import { formatBytes } from '../model/format';
+import { type Resource, type ResourceDraft, formatValue, resolvePointer } from '../model/resource';
+import { type Tone, failoverRisk, isDegraded, observedDurability, replicationMode, standbysOf, unitState, unitTone } from '../model/unit';
+import { freePort, freeSlots, nextUnitName } from '../model/unit-defaults';
 import ApplicationActions from './ApplicationActions.svelte';
 import ApplicationOverview from './ApplicationOverview.svelte';
 import DataCenterActions from './DataCenterActions.svelte';
@@ -63,7 +72,10 @@ const applications: KindExtension = {
     const ready = instances.filter(({ state }) => state === 'ready').length;
     return {
       resource: live.applications[name],
-      health: { tone: ready === 0 ? 'critical' : ready < instances.length ? 'warning' : 'ok', text: t().instances.ready(ready, instances.length) },
+      health: {
+        tone: ready === 0 ? 'critical' : ready < instances.length ? 'warning' : 'ok',
+        text: t().instances.ready(ready, instances.length),
+      },
       cells: () => ({ units: live.units.filter(({ spec }) => spec.application === name).length }),
     };
   },
@@ -76,7 +88,7 @@ const datacenters: KindExtension = {
   names: (status) => Object.keys(status.agents),
   row(status, name) {
     const state = dataCenterState(status, name);
-    const host = status.agents[name]?.host;
+    const host = state === 'unreachable' ? null : status.agents[name]?.host;
     const cells = () => ({
       primaries: live.units.filter((unit) => unit.status.home === name).length,
       rate: formatRate(live.traffic.ofDataCenter(name)?.total),

@@ -1,4 +1,6 @@
 /** Sorts alerts and relates them to their rules, silences and runbooks. */
+import type { Alert, AlertmanagerAlert, Labels, Rule, RuleGroup, Silence } from './prometheus';
+import type { Tone } from './unit';
 
 export interface ActiveAlert {
   rule: Rule;

@@ -1,4 +1,6 @@
 /** Derives application instances from specs and agent reports. */
+import type { Application, InstanceReport, Status } from '../api/generated';
+import type { Tone } from './unit';
 
 /** A desired or running instance. */
 export interface Instance {
@@ -10,7 +12,10 @@ export interface Instance {
   report: InstanceReport | null;
 }
 
-export const INSTANCE_TONES = { ready: 'ok', unready: 'warning', absent: 'warning', unknown: 'critical' } as const satisfies Record<Instance['state'], Tone>;
+export const INSTANCE_TONES = { ready: 'ok', unready: 'warning', absent: 'warning', unknown: 'critical' } as const satisfies Record<
+  Instance['state'],
+  Tone
+>;
 
 /** Instances are named `APPLICATION-INDEX`. */
 function applicationOf(instance: string): string | null {

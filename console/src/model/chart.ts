@@ -1,4 +1,5 @@
 /** Builds the ECharts options of a time series chart. */
+import type { ChartData } from './series';
 
 /** Space for the axis labels, in pixels. */
 export const CHART_MARGIN = { left: 52, right: 8, top: 8, bottom: 20 };
@@ -22,7 +23,14 @@ interface ChartInput {
 }
 
 /** Locale-independent time axis formats. */
-const TIME_FORMATS = { year: '{yyyy}', month: '{MM}-{dd}', day: '{MM}-{dd}', hour: '{HH}:{mm}', minute: '{HH}:{mm}', second: '{HH}:{mm}:{ss}' };
+const TIME_FORMATS = {
+  year: '{yyyy}',
+  month: '{MM}-{dd}',
+  day: '{MM}-{dd}',
+  hour: '{HH}:{mm}',
+  minute: '{HH}:{mm}',
+  second: '{HH}:{mm}:{ss}',
+};
 
 /** Missing values are drawn as gaps. */
 export function chartOptions({ data, ticks, style, format, highlighted }: ChartInput) {
@@ -33,13 +41,21 @@ export function chartOptions({ data, ticks, style, format, highlighted }: ChartI
     animation: false,
     grid: CHART_MARGIN,
     xAxis: {
-      type: 'time', min: from, max: from + Math.max(1, count - 1) * step,
-      axisLine: { show: false }, axisTick: { show: false }, splitLine: { show: false },
+      type: 'time',
+      min: from,
+      max: from + Math.max(1, count - 1) * step,
+      axisLine: { show: false },
+      axisTick: { show: false },
+      splitLine: { show: false },
       axisLabel: { ...text, hideOverlap: true, formatter: TIME_FORMATS },
     },
     yAxis: {
-      type: 'value', min: low, max: ticks.at(-1) ?? next, interval: next - low,
-      splitLine: { lineStyle: { color: style.grid } }, axisLabel: { ...text, formatter: format },
+      type: 'value',
+      min: low,
+      max: ticks.at(-1) ?? next,
+      interval: next - low,
+      splitLine: { lineStyle: { color: style.grid } },
+      axisLabel: { ...text, formatter: format },
     },
     series: series.map(({ values }, n) => {
       // An isolated point has no line segment and needs a marker.

@@ -1,4 +1,6 @@
 /** PromQL queries for a database's slow statements, locks and table bloat. */
+import { type Panel, labelSelector } from './panels';
+import type { Vector } from './prometheus';
 
 /** A table with one row per value of `label` and one column per query. */
 export interface ActivityTable {

@@ -1,4 +1,6 @@
 /** Health, address and rebuild progress of database replicas. */
+import type { RebuildRequest, Status, UnitView } from '../api/generated';
+import { type Tone, replicationMode } from './unit';
 
 /** A unit's replica in one data center. */
 export interface Database {
@@ -15,7 +17,9 @@ export function databasesOf(view: UnitView): Database[] {
 /** The replicas of all units, unhealthy ones first. */
 export function listDatabases(status: Status): Database[] {
   const isHealthy = (database: Database) => Number(databaseTone(database) === 'ok');
-  return Object.values(status.units).flatMap(databasesOf).sort((a, b) => isHealthy(a) - isHealthy(b));
+  return Object.values(status.units)
+    .flatMap(databasesOf)
+    .sort((a, b) => isHealthy(a) - isHealthy(b));
 }
 
 /** A replica is healthy if it is undamaged, reporting, and either the primary or streaming and replaying. */

@@ -1,8 +1,15 @@
 /** Health of data centers and propagation of routing changes to their gateways. */
+import type { Status } from '../api/generated';
+import type { Tone } from './unit';
 
 export type DataCenterState = 'serving' | 'drained' | 'gatewayDown' | 'unreachable';
 
-export const DATA_CENTER_TONES = { serving: 'ok', drained: 'warning', gatewayDown: 'critical', unreachable: 'critical' } as const satisfies Record<DataCenterState, Tone>;
+export const DATA_CENTER_TONES = {
+  serving: 'ok',
+  drained: 'warning',
+  gatewayDown: 'critical',
+  unreachable: 'critical',
+} as const satisfies Record<DataCenterState, Tone>;
 
 export function dataCenterState(status: Status, dc: string): DataCenterState {
   if (!status.agents[dc]?.reporting) return 'unreachable';

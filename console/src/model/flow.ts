@@ -1,4 +1,6 @@
 /** Aggregates request rates between data centers for the topology. */
+import type { Status } from '../api/generated';
+import { Traffic } from './traffic';
 
 /** Requests per second from a gateway's data center to the units' home. */
 export interface Flow {

@@ -1,4 +1,23 @@
 /** Deduplicates and merges pages of log lines. */
+import type { Tone } from './unit';
+
+/** A line from the telemetry collector. The API server proxies its responses without describing them. */
+export interface LogLine {
+  time: string;
+  dc: string;
+  unit?: string;
+  process: string;
+  level: 'trace' | 'debug' | 'info' | 'warn' | 'error';
+  message: string;
+  trace?: string;
+  fields: Record<string, unknown>;
+}
+
+export interface LogPage {
+  lines: LogLine[];
+  /** The cursor of the next, older page. */
+  next?: string;
+}
 
 /** A log line with a deduplication key. */
 export interface LogEntry extends LogLine {

@@ -1,4 +1,5 @@
 /** Detects recent changes of a unit's home, which the topology highlights. */
+import type { Status } from '../api/generated';
 
 export interface RecentMove {
   unit: string;

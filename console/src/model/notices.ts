@@ -1,4 +1,6 @@
 /** Derives warnings from the platform status. Unlike alerts, they do not depend on Prometheus. */
+import type { Operation, Status, UnitView } from '../api/generated';
+import { type Tone, failoverRisk, isDegraded } from './unit';
 
 /** `detail` is an untranslated server message. */
 export interface Notice {

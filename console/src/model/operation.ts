@@ -1,4 +1,6 @@
 /** Timing, state and history of operations. */
+import type { EvidenceSummary, Operation } from '../api/generated';
+import type { Tone } from './unit';
 
 /** The unit that the operation targets, if any. */
 export const targetUnit = ({ spec }: Operation) => (spec.target?.kind === 'units' ? spec.target.name : null);

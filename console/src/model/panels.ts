@@ -8,7 +8,9 @@ export interface Panel {
 
 /** Formats a PromQL label selector: `{dc="chengdu-1",unit="unit-1"}`. */
 export function labelSelector(labels: Record<string, string>): string {
-  return `{${Object.entries(labels).map(([name, value]) => `${name}=${JSON.stringify(value)}`).join(',')}}`;
+  return `{${Object.entries(labels)
+    .map(([name, value]) => `${name}=${JSON.stringify(value)}`)
+    .join(',')}}`;
 }
 
 const requests = (metric: string, selector: string, by = ''): Panel => ({

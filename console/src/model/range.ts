@@ -25,8 +25,14 @@ export function parseRange(query: URLSearchParams, now: number): TimeRange {
   if (from < to) return { from, to, last: null };
   const requested = query.get('last') ?? DEFAULT;
   const length = parseDuration(requested);
-  return length === null ? { from: now - (parseDuration(DEFAULT) ?? 0), to: now, last: DEFAULT } : { from: now - length, to: now, last: requested };
+  return length === null
+    ? { from: now - (parseDuration(DEFAULT) ?? 0), to: now, last: DEFAULT }
+    : { from: now - length, to: now, last: requested };
 }
 
 /** The query parameters of an absolute range. */
-export const absoluteRange = (from: number, to: number) => ({ last: '', from: new Date(from).toISOString(), to: new Date(to).toISOString() });
+export const absoluteRange = (from: number, to: number) => ({
+  last: '',
+  from: new Date(from).toISOString(),
+  to: new Date(to).toISOString(),
+});

@@ -1,4 +1,5 @@
 /** Reads, formats and compares resource documents of any kind. */
+import type { ObjectMeta } from '../api/generated';
 
 export interface Resource {
   apiVersion: string;
@@ -20,12 +21,20 @@ export const isObject = (value: unknown): value is Record<string, unknown> => ty
 
 /** Omits the status and the metadata that the server sets. */
 export function toDraft({ apiVersion, kind, metadata: { name, labels, owners, finalizers }, spec }: Resource): ResourceDraft {
-  return { apiVersion, kind, metadata: { name, ...(labels && { labels }), ...(owners && { owners }), ...(finalizers && { finalizers }) }, spec };
+  return {
+    apiVersion,
+    kind,
+    metadata: { name, ...(labels && { labels }), ...(owners && { owners }), ...(finalizers && { finalizers }) },
+    spec,
+  };
 }
 
 /** Evaluates a JSON pointer (RFC 6901). */
 export function resolvePointer(root: unknown, pointer: string): unknown {
-  const keys = pointer.split('/').slice(1).map((key) => key.replaceAll('~1', '/').replaceAll('~0', '~'));
+  const keys = pointer
+    .split('/')
+    .slice(1)
+    .map((key) => key.replaceAll('~1', '/').replaceAll('~0', '~'));
   return keys.reduce((value, key) => (value as Record<string, unknown> | undefined)?.[key], root);
 }
 
@@ -33,7 +42,9 @@ export function resolvePointer(root: unknown, pointer: string): unknown {
 export function formatValue(value: unknown): string {
   if (Array.isArray(value)) return value.map(formatValue).join(', ');
   if (!isObject(value)) return String(value ?? '');
-  return Object.entries(value).map(([key, item]) => `${key}=${formatValue(item)}`).join(', ');
+  return Object.entries(value)
+    .map(([key, item]) => `${key}=${formatValue(item)}`)
+    .join(', ');
 }
 
 /** The fields that differ between two documents. Arrays are compared as a whole. */

@@ -1,4 +1,5 @@
 /** Interprets the server's JSON Schemas for forms and detail views. Validation is left to the server. */
+import { isObject, resolvePointer } from './resource';
 
 export interface JsonSchema {
   $ref?: string;

@@ -1,4 +1,6 @@
 /** Converts Prometheus range queries to chart data and computes axis ticks. */
+import type { Labels, Matrix } from './prometheus';
+import type { TimeRange } from './range';
 
 /** Evenly spaced values; `null` marks a missing sample. */
 export interface Series {

@@ -1,4 +1,5 @@
 /** Computes SLO attainment and the remaining error budget from recorded metrics. */
+import type { Vector } from './prometheus';
 
 export interface SloStatus {
   unit: string;

@@ -1,4 +1,6 @@
 /** Summarizes the health of all units for the overview's headline. */
+import type { Status } from '../api/generated';
+import { type FailoverRisk, type Tone, type UnitState, failoverRisk, unitState, unitTone } from './unit';
 
 export interface Summary {
   tone: Tone;

@@ -1,4 +1,6 @@
 /** Geometry of the topology diagram in pixels: one column per data center, grouped by region, and one lane per unit. */
+import type { DataCenter, Status } from '../api/generated';
+import { HISTORY_LENGTH } from './traffic';
 
 export interface TopologyLayout {
   width: number;
@@ -58,14 +60,19 @@ function regionsOf(dcs: string[], resources: Record<string, DataCenter>): [strin
   return [...regions].sort(([a], [b]) => a.localeCompare(b));
 }
 
-export function layoutTopology(status: Status, resources: Record<string, DataCenter>, units: string[], availableWidth: number): TopologyLayout {
+export function layoutTopology(
+  status: Status,
+  resources: Record<string, DataCenter>,
+  units: string[],
+  availableWidth: number,
+): TopologyLayout {
   const wide = availableWidth >= WIDE_FROM;
   const [left, right] = wide ? [SIDE.left, SIDE.right] : [0, 0];
   const between = wide ? GAP.between.wide : GAP.between.narrow;
   const regions = regionsOf(Object.keys(status.agents), resources);
   const count = Object.keys(status.agents).length;
   const gaps = between * (regions.length - 1) + GAP.inside * (count - regions.length);
-  const width = Math.max(COLUMN_MIN, Math.baseline((availableWidth - left - right - gaps) / Math.max(1, count)));
+  const width = Math.max(COLUMN_MIN, Math.floor((availableWidth - left - right - gaps) / Math.max(1, count)));
 
   const columns: TopologyColumn[] = [];
   const regionBoxes: TopologyLayout['regions'] = [];
@@ -120,7 +127,12 @@ export function replicationPath(columns: TopologyColumn[], lane: Lane, from: str
 }
 
 /** SVG line and area of a series with `capacity` points, right-aligned and scaled to `max`. `null` leaves a gap. */
-export function sparkline(values: readonly (number | null)[], box: Box, max: number, capacity = HISTORY_LENGTH): { line: string; area: string } {
+export function sparkline(
+  values: readonly (number | null)[],
+  box: Box,
+  max: number,
+  capacity = HISTORY_LENGTH,
+): { line: string; area: string } {
   const step = box.width / (capacity - 1);
   const baseline = box.y + box.height;
   const result = { line: '', area: '' };

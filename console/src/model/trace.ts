@@ -1,4 +1,5 @@
 /** Reconstructs a trace from the log lines of its spans. */
+import type { LogLine } from './log';
 
 /** Times are in microseconds. */
 export interface Span {
@@ -22,10 +23,20 @@ function micros(iso: string): number {
 }
 
 function spanOf({ time, message, process, dc, unit, fields }: LogLine): Span | null {
-  const { span_id: id, parent_id: parent, duration_us: duration } = fields ?? {};
+  const { span_id: id, parent_id: parent, duration_us: duration } = fields;
   if (typeof id !== 'string' || typeof duration !== 'number') return null;
   const start = micros(time) - duration;
-  return { id, parent: typeof parent === 'string' ? parent : null, name: message, process, dc, unit: unit ?? null, start, duration, depth: 0 };
+  return {
+    id,
+    parent: typeof parent === 'string' ? parent : null,
+    name: message,
+    process,
+    dc,
+    unit: unit ?? null,
+    start,
+    duration,
+    depth: 0,
+  };
 }
 
 /** Orders the spans depth-first, siblings by start time. */

@@ -1,4 +1,5 @@
 /** Derives request rates from the gateways' counters in consecutive status events. */
+import type { RequestTotals, Status } from '../api/generated';
 
 /** Requests per second. */
 export interface Rate {
@@ -68,7 +69,10 @@ export class Traffic {
         // Consecutive status events can repeat a report.
         const isNew = at - (previous.at(-1)?.at ?? 0) > 100;
         const all = isNew ? [...previous, { at, ...totals }] : previous;
-        samples.set(key, all.filter((sample) => at - sample.at <= WINDOW_MS));
+        samples.set(
+          key,
+          all.filter((sample) => at - sample.at <= WINDOW_MS),
+        );
       }
     }
     const next = new Traffic(samples);

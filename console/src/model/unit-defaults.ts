@@ -1,4 +1,5 @@
 /** Suggests an unused name, port and slot ranges for a new unit. */
+import type { Unit } from '../api/generated';
 
 const SLOT_COUNT = 16_384;
 const PORT_MIN = 5_401;

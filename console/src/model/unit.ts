@@ -1,4 +1,5 @@
 /** Derives the displayed state, replication mode and failover risk of a unit from its status. */
+import type { ReplicaView, UnitView } from '../api/generated';
 
 /** The severity with which a state is displayed. */
 export type Tone = 'ok' | 'warning' | 'critical';
@@ -64,7 +65,8 @@ export function failoverRisk({ unit, rpo }: UnitView): FailoverRisk {
 }
 
 /** Whether the unit requires synchronous replication but is not fully replicated. */
-export const isDegraded = ({ unit, rpo }: UnitView) => unit.spec.durability === 'synchronous' && rpo.durability.fully_replicated === 'False';
+export const isDegraded = ({ unit, rpo }: UnitView) =>
+  unit.spec.durability === 'synchronous' && rpo.durability.fully_replicated === 'False';
 
 /** The configured durability, unless the observed one differs or is unknown. */
 export function observedDurability(view: UnitView) {

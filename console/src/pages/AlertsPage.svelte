@@ -1,5 +1,23 @@
 <!-- Firing and pending alerts, silences and alerting rules. -->
 <script lang="ts">
+  import { alerts } from '../api/alerts.svelte';
+  import { live } from '../api/live.svelte';
+  import { Mutation } from '../api/request.svelte';
+  import SilenceDialog from '../components/telemetry/SilenceDialog.svelte';
+  import TelemetryError from '../components/telemetry/TelemetryError.svelte';
+  import ActionButton from '../components/ui/ActionButton.svelte';
+  import ErrorMessage from '../components/ui/ErrorMessage.svelte';
+  import Loading from '../components/ui/Loading.svelte';
+  import Section from '../components/ui/Section.svelte';
+  import StatusLabel from '../components/ui/StatusLabel.svelte';
+  import Table from '../components/ui/Table.svelte';
+  import { t, translate } from '../i18n/index.svelte';
+  import { type ActiveAlert, activeAlerts, alertingRules, identifyingLabels, runbookOf } from '../model/alert';
+  import { formatTime } from '../model/format';
+  import type { Alert, Labels, Rule, Silence } from '../model/prometheus';
+  import { explorePath, pathTo } from '../model/routes';
+  import { runbooks } from '../runbooks';
+
   const mutation = new Mutation();
   const text = $derived(t().alerts);
   const rules = $derived(alertingRules(alerts.rules.value ?? []));
@@ -65,14 +83,24 @@
               <code>{silence.matchers.map(({ name, value }) => `${name}=${value}`).join(', ')}</code>
               <p class="muted">{describe(silence)}</p>
             </div>
-            <p><ActionButton label={t().silences.expire} permission="alerts.silence" onclick={() => mutation.run(() => alerts.expire(silence))} /></p>
+            <p>
+              <ActionButton
+                label={t().silences.expire}
+                permission="alerts.silence"
+                onclick={() => mutation.run(() => alerts.expire(silence))}
+              />
+            </p>
           </li>
         {/each}
       </ul>
     </Section>
   {/if}
   <Section title={text.rules}>
-    <Table label={text.rules} columns={[t().fields.name, text.severity, { numeric: text.for }, text.expression, t().fields.actions]} items={rules}>
+    <Table
+      label={text.rules}
+      columns={[t().fields.name, text.severity, { numeric: text.for }, text.expression, t().fields.actions]}
+      items={rules}
+    >
       {#snippet row(rule)}
         <th>{rule.name}</th>
         <td class="nowrap">{severity(rule.labels)}</td>
@@ -89,5 +117,9 @@
 {#if silencing}<SilenceDialog labels={silencing} onclose={() => (silencing = null)} />{/if}
 
 <style>
-  .expression { color: inherit; text-decoration: none; overflow-wrap: anywhere; }
+  .expression {
+    color: inherit;
+    text-decoration: none;
+    overflow-wrap: anywhere;
+  }
 </style>

@@ -1,5 +1,16 @@
 <!-- Searches the audit log, newest entries first. -->
 <script lang="ts">
+  import type { AuditPage } from '../api/generated';
+  import { get } from '../api/http';
+  import { Query } from '../api/request.svelte';
+  import ErrorMessage from '../components/ui/ErrorMessage.svelte';
+  import Loading from '../components/ui/Loading.svelte';
+  import StatusLabel from '../components/ui/StatusLabel.svelte';
+  import Table from '../components/ui/Table.svelte';
+  import { t } from '../i18n/index.svelte';
+  import { formatTime } from '../model/format';
+  import { queryString } from '../model/routes';
+
   const log = new Query<AuditPage>();
   const filter = $state({ user: '', action: '', result: '' });
   const text = $derived(t().audit);
@@ -29,7 +40,11 @@
 </div>
 <ErrorMessage problem={log.problem} />
 {#if log.value}
-  <Table label={t().nav.audit} columns={['#', t().fields.at, text.user, text.action, t().fields.object, text.result, t().fields.from]} items={log.value.items}>
+  <Table
+    label={t().nav.audit}
+    columns={['#', t().fields.at, text.user, text.action, t().fields.object, text.result, t().fields.from]}
+    items={log.value.items}
+  >
     {#snippet row({ seq, at, user, action, object, approval, before, after, result, via, from })}
       <td class="muted">{seq}</td>
       <td class="nowrap">{formatTime(at)}</td>
@@ -41,16 +56,24 @@
         {#if before !== null || after !== null}
           <details>
             <summary>{text.change}</summary>
-            {text.before}<pre>{JSON.stringify(before, null, 2)}</pre>
-            {text.after}<pre>{JSON.stringify(after, null, 2)}</pre>
+            {text.before}
+            <pre>{JSON.stringify(before, null, 2)}</pre>
+            {text.after}
+            <pre>{JSON.stringify(after, null, 2)}</pre>
           </details>
         {/if}
       </td>
-      <td>{#if text.results[result]}{text.results[result]}{:else}<StatusLabel tone="critical">{t().problems[result] ?? result}</StatusLabel>{/if}</td>
+      <td>
+        {#if text.results[result]}{text.results[result]}{:else}<StatusLabel tone="critical">
+            {t().problems[result] ?? result}
+          </StatusLabel>{/if}
+      </td>
       <td class="muted">{text.via[via]}, {from}</td>
     {/snippet}
   </Table>
-  {#if log.value.next != null}<button class="more" type="button" disabled={log.busy} onclick={() => load(log.value)}>{t().more}</button>{/if}
+  {#if log.value.next != null}<button class="more" type="button" disabled={log.busy} onclick={() => load(log.value)}>
+      {t().more}
+    </button>{/if}
 {:else if log.busy}
   <Loading />
 {/if}

@@ -1,5 +1,12 @@
 <!-- Lists the database replicas of all units. -->
 <script lang="ts">
+  import { live } from '../api/live.svelte';
+  import DatabaseTable from '../components/resources/DatabaseTable.svelte';
+  import Loading from '../components/ui/Loading.svelte';
+  import { t } from '../i18n/index.svelte';
+  import { type Database, databaseTone, listDatabases } from '../model/database';
+  import { replicaState } from '../model/unit';
+
   let filter = $state('');
   const all = $derived(live.status ? listDatabases(live.status) : []);
   const matches = ({ view, dc }: Database) =>

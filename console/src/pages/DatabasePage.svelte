@@ -1,5 +1,27 @@
 <!-- One database replica: health, replication, metrics, activity and logs. -->
 <script lang="ts">
+  import type { ReplicaHealth } from '../api/generated';
+  import { live } from '../api/live.svelte';
+  import { session } from '../api/session.svelte';
+  import MoveButton from '../components/operations/MoveButton.svelte';
+  import RebuildDialog from '../components/operations/RebuildDialog.svelte';
+  import RelatedOperations from '../components/operations/RelatedOperations.svelte';
+  import DatabaseTable from '../components/resources/DatabaseTable.svelte';
+  import DatabaseActivity from '../components/telemetry/DatabaseActivity.svelte';
+  import MetricPanels from '../components/telemetry/MetricPanels.svelte';
+  import RecentLogs from '../components/telemetry/RecentLogs.svelte';
+  import ActionButton from '../components/ui/ActionButton.svelte';
+  import Loading from '../components/ui/Loading.svelte';
+  import Properties from '../components/ui/Properties.svelte';
+  import Section from '../components/ui/Section.svelte';
+  import StatusLabel from '../components/ui/StatusLabel.svelte';
+  import { t } from '../i18n/index.svelte';
+  import { databaseAddress, databaseTone, databasesOf } from '../model/database';
+  import { formatBytes } from '../model/format';
+  import { panelsOf } from '../model/panels';
+  import { pathTo } from '../model/routes';
+  import { replicaState } from '../model/unit';
+
   let { unit, dc }: { unit: string; dc: string } = $props();
 
   const view = $derived(live.status?.units[unit]);
@@ -31,7 +53,10 @@
       ['PostgreSQL', live.status?.agents[dc]?.versions?.['postgresql']],
       [t().fields.last_report, replica.age_ms == null ? '–' : t().ago(replica.age_ms)],
       [t().fields.replayed, replica.report?.replayed],
-      [t().fields.replay_lag, replay && `${formatBytes(replay.lag_bytes)}, ${t().duration(replay.lag_ms)} (${t().databases.replay[replay.mode]})`],
+      [
+        t().fields.replay_lag,
+        replay && `${formatBytes(replay.lag_bytes)}, ${t().duration(replay.lag_ms)} (${t().databases.replay[replay.mode]})`,
+      ],
       [t().databases.damage, damage],
       [t().databases.remedy, remedy],
       [t().databases.quarantine, quarantine && `${quarantine.path} (${quarantine.cause})`],

@@ -1,5 +1,13 @@
 <!-- Metrics and logs over a shared time range. The URL holds the complete view state. -->
 <script lang="ts">
+  import { live } from '../api/live.svelte';
+  import { SCRAPE_INTERVAL_MS } from '../api/telemetry';
+  import LogExplorer from '../components/telemetry/LogExplorer.svelte';
+  import MetricExplorer from '../components/telemetry/MetricExplorer.svelte';
+  import { t } from '../i18n/index.svelte';
+  import { formatDateInput, formatTime } from '../model/format';
+  import { RANGE_PRESETS, absoluteRange, parseRange } from '../model/range';
+  import { navigate, route, withQuery } from '../router.svelte';
 
   let now = $state(live.now);
   const range = $derived(parseRange(route.query, now));

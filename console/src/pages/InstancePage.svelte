@@ -1,5 +1,16 @@
 <!-- One application instance: readiness, metrics, lifecycle events and logs. -->
 <script lang="ts">
+  import { live } from '../api/live.svelte';
+  import MetricPanels from '../components/telemetry/MetricPanels.svelte';
+  import RecentLogs from '../components/telemetry/RecentLogs.svelte';
+  import Loading from '../components/ui/Loading.svelte';
+  import Properties from '../components/ui/Properties.svelte';
+  import StatusLabel from '../components/ui/StatusLabel.svelte';
+  import { t } from '../i18n/index.svelte';
+  import { INSTANCE_TONES } from '../model/application';
+  import { panelsOf } from '../model/panels';
+  import { pathTo } from '../model/routes';
+
   let { application, dc, name }: { application: string; dc: string; name: string } = $props();
 
   const instance = $derived(live.instances.find((other) => other.dc === dc && other.name === name));

@@ -1,5 +1,18 @@
 <!-- The approval queue and the history of operations and evidence reports. -->
 <script lang="ts">
+  import type { EvidenceList, Operation } from '../api/generated';
+  import { get } from '../api/http';
+  import { live } from '../api/live.svelte';
+  import { Query } from '../api/request.svelte';
+  import ApprovalDialog from '../components/operations/ApprovalDialog.svelte';
+  import OperationControls from '../components/operations/OperationControls.svelte';
+  import OperationTable from '../components/operations/OperationTable.svelte';
+  import StartOperationButton from '../components/operations/StartOperationButton.svelte';
+  import ErrorMessage from '../components/ui/ErrorMessage.svelte';
+  import Loading from '../components/ui/Loading.svelte';
+  import { operationTitle, t } from '../i18n/index.svelte';
+  import { isFinished } from '../model/operation';
+
   const reports = new Query<EvidenceList>();
   let reviewing = $state.raw<Operation | null>(null);
 
@@ -42,5 +55,12 @@
 {#if reviewing}<ApprovalDialog operation={reviewing} onclose={() => (reviewing = null)} />{/if}
 
 <style>
-  section { display: grid; gap: var(--s2); margin-bottom: var(--s5); padding: var(--s3) var(--s4); border-left: 3px solid var(--warning); background: var(--warning-soft); }
+  section {
+    display: grid;
+    gap: var(--s2);
+    margin-bottom: var(--s5);
+    padding: var(--s3) var(--s4);
+    border-left: 3px solid var(--warning);
+    background: var(--warning-soft);
+  }
 </style>

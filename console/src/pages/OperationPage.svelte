@@ -1,6 +1,25 @@
 <!-- One operation of any workflow: its controls, events and, once it has finished, its evidence report. -->
 <script lang="ts">
   import { stringify } from 'yaml';
+  import { discovery } from '../api/discovery.svelte';
+  import type { Envelope } from '../api/generated';
+  import { apiPath, getOptional } from '../api/http';
+  import { live } from '../api/live.svelte';
+  import { Query } from '../api/request.svelte';
+  import ApprovalDialog from '../components/operations/ApprovalDialog.svelte';
+  import EventTimeline from '../components/operations/EventTimeline.svelte';
+  import EvidenceReport from '../components/operations/EvidenceReport.svelte';
+  import OperationControls from '../components/operations/OperationControls.svelte';
+  import OperationTable from '../components/operations/OperationTable.svelte';
+  import Topology from '../components/topology/Topology.svelte';
+  import ErrorMessage from '../components/ui/ErrorMessage.svelte';
+  import Properties from '../components/ui/Properties.svelte';
+  import Section from '../components/ui/Section.svelte';
+  import StatusLabel from '../components/ui/StatusLabel.svelte';
+  import { operationTitle, t } from '../i18n/index.svelte';
+  import { formatTime } from '../model/format';
+  import { concurrentOperations, displayState, elapsedMs, isFinished, startTime, stateTone } from '../model/operation';
+  import { pathTo } from '../model/routes';
 
   let { id }: { id: string } = $props();
 
@@ -36,11 +55,16 @@
       [t().fields.duration, t().duration(elapsedMs(operation, live.now))],
     ]}
   />
-  <details><summary>YAML</summary><pre>{stringify(operation)}</pre></details>
+  <details>
+    <summary>YAML</summary>
+    <pre>{stringify(operation)}</pre>
+  </details>
   <Section title={t().operations.events}><EventTimeline {operation} /></Section>
   {#if spec.type === 'drill' && live.status}
     {#if !finished}
-      <Section title={t().topology.title}><Topology status={live.status} units={kind === 'units' ? [name] : Object.keys(live.status.units)} /></Section>
+      <Section title={t().topology.title}>
+        <Topology status={live.status} units={kind === 'units' ? [name] : Object.keys(live.status.units)} />
+      </Section>
     {/if}
     <Section title={t().operations.concurrent}><OperationTable operations={concurrentOperations(live.operations, operation)} /></Section>
   {/if}

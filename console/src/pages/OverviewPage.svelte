@@ -1,5 +1,25 @@
 <!-- The start page: platform health, traffic, latency, topology, alerts and recent operations. -->
 <script lang="ts">
+  import { alerts } from '../api/alerts.svelte';
+  import type { UnitView } from '../api/generated';
+  import { live } from '../api/live.svelte';
+  import { session } from '../api/session.svelte';
+  import OperationTable from '../components/operations/OperationTable.svelte';
+  import NoticeList from '../components/resources/NoticeList.svelte';
+  import KeyMetrics from '../components/telemetry/KeyMetrics.svelte';
+  import TelemetryError from '../components/telemetry/TelemetryError.svelte';
+  import Topology from '../components/topology/Topology.svelte';
+  import TopologyLegend from '../components/topology/TopologyLegend.svelte';
+  import Loading from '../components/ui/Loading.svelte';
+  import Section from '../components/ui/Section.svelte';
+  import StatusLabel from '../components/ui/StatusLabel.svelte';
+  import { t } from '../i18n/index.svelte';
+  import { alertingRules } from '../model/alert';
+  import { formatClock } from '../model/format';
+  import { collectNotices } from '../model/notices';
+  import { summarize } from '../model/summary';
+  import { isDegraded, unitState } from '../model/unit';
+
   const MAX_ROWS = 5;
   const MAX_LANES = 24;
 
@@ -17,7 +37,11 @@
 
 {#if status}
   {@const summary = summarize(status)}
-  <h1><StatusLabel tone={stale ? 'warning' : summary.tone}>{stale ? `${formatClock(status.at)}: ` : ''}{t().overview.headline(summary)}</StatusLabel></h1>
+  <h1>
+    <StatusLabel tone={stale ? 'warning' : summary.tone}>
+      {stale ? `${formatClock(status.at)}: ` : ''}{t().overview.headline(summary)}
+    </StatusLabel>
+  </h1>
   <p class="subtitle">{t().overview.inventory(Object.keys(status.agents).length, ready, live.instances.length)}</p>
   <NoticeList notices={collectNotices(status, live.operations)} />
   <KeyMetrics />
@@ -53,6 +77,10 @@
 
 <style>
   @media (width >= 1200px) {
-    .columns { display: grid; grid-template-columns: minmax(0, 7fr) minmax(0, 3fr); gap: var(--s6); }
+    .columns {
+      display: grid;
+      grid-template-columns: minmax(0, 7fr) minmax(0, 3fr);
+      gap: var(--s6);
+    }
   }
 </style>

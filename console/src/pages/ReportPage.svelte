@@ -1,5 +1,19 @@
 <!-- Renders a report that an application declares in `spec.reports`. The application formats all values. -->
 <script lang="ts">
+  import type { AppReport } from '../api/generated';
+  import { apiPath, fetchJson } from '../api/http';
+  import { live } from '../api/live.svelte';
+  import { Query } from '../api/request.svelte';
+  import ErrorMessage from '../components/ui/ErrorMessage.svelte';
+  import Loading from '../components/ui/Loading.svelte';
+  import Section from '../components/ui/Section.svelte';
+  import StatusLabel from '../components/ui/StatusLabel.svelte';
+  import Table from '../components/ui/Table.svelte';
+  import { localize, t, translate } from '../i18n/index.svelte';
+  import { formatTime } from '../model/format';
+  import { pathTo, queryString } from '../model/routes';
+  import { navigate, route, withQuery } from '../router.svelte';
+
   let { application, name }: { application: string; name: string } = $props();
 
   /** The server caches reports, so this does not determine the load on the application. */

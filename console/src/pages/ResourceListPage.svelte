@@ -1,5 +1,22 @@
 <!-- Lists the resources of any kind, with the columns from API discovery. -->
 <script lang="ts">
+  import { discovery } from '../api/discovery.svelte';
+  import type { KindInfo } from '../api/generated';
+  import { live } from '../api/live.svelte';
+  import { Query } from '../api/request.svelte';
+  import { listResources } from '../api/resources';
+  import EditDialog from '../components/resources/EditDialog.svelte';
+  import ActionButton from '../components/ui/ActionButton.svelte';
+  import ErrorMessage from '../components/ui/ErrorMessage.svelte';
+  import Loading from '../components/ui/Loading.svelte';
+  import StatusLabel from '../components/ui/StatusLabel.svelte';
+  import Table from '../components/ui/Table.svelte';
+  import { t, translate } from '../i18n/index.svelte';
+  import { KIND_EXTENSIONS, RESOURCE_POLL_MS, type ResourceRow, cellsOf, columnsOf, healthOf } from '../kinds';
+  import { type Resource, formatValue } from '../model/resource';
+  import { pathTo } from '../model/routes';
+  import { navigate } from '../router.svelte';
+
   let { kind }: { kind: KindInfo } = $props();
 
   const plural = $derived(kind.plural);
@@ -36,7 +53,13 @@
     <div class="toolbar">
       <ActionButton primary label={createLabel} permission={discovery.can('resources.write', plural)}>
         {#snippet dialog(onclose)}
-          <EditDialog title={createLabel} {kind} template={extension?.template} {onclose} onsaved={({ metadata }) => navigate(pathTo(plural, metadata.name))} />
+          <EditDialog
+            title={createLabel}
+            {kind}
+            template={extension?.template}
+            {onclose}
+            onsaved={({ metadata }) => navigate(pathTo(plural, metadata.name))}
+          />
         {/snippet}
       </ActionButton>
     </div>
@@ -50,7 +73,9 @@
     {#snippet row(item)}
       {@const health = healthOf(item)}
       <th class="nowrap"><a href={pathTo(plural, item.name)}>{item.name}</a></th>
-      <td class="nowrap">{#if health}<StatusLabel tone={health.tone}>{health.text}</StatusLabel>{:else}–{/if}</td>
+      <td class="nowrap">
+        {#if health}<StatusLabel tone={health.tone}>{health.text}</StatusLabel>{:else}–{/if}
+      </td>
       {#each cellsOf(kind, item) as [heading, text] (heading)}<td class="nowrap">{text}</td>{/each}
     {/snippet}
   </Table>

@@ -1,6 +1,27 @@
 <!-- Shows a resource of any kind as details or YAML, with edit, delete and the workflows that target it. -->
 <script lang="ts">
   import { stringify } from 'yaml';
+  import { discovery } from '../api/discovery.svelte';
+  import type { KindInfo } from '../api/generated';
+  import { apiPath, get } from '../api/http';
+  import { live } from '../api/live.svelte';
+  import { Query } from '../api/request.svelte';
+  import RelatedOperations from '../components/operations/RelatedOperations.svelte';
+  import StartOperationButton from '../components/operations/StartOperationButton.svelte';
+  import DeleteDialog from '../components/resources/DeleteDialog.svelte';
+  import EditDialog from '../components/resources/EditDialog.svelte';
+  import SchemaValue from '../components/schema/SchemaValue.svelte';
+  import ActionButton from '../components/ui/ActionButton.svelte';
+  import ErrorMessage from '../components/ui/ErrorMessage.svelte';
+  import Loading from '../components/ui/Loading.svelte';
+  import Properties from '../components/ui/Properties.svelte';
+  import Section from '../components/ui/Section.svelte';
+  import StatusLabel from '../components/ui/StatusLabel.svelte';
+  import { t } from '../i18n/index.svelte';
+  import { KIND_EXTENSIONS, RESOURCE_POLL_MS, cellsOf, healthOf } from '../kinds';
+  import type { Resource } from '../model/resource';
+  import type { JsonSchema } from '../model/schema';
+  import { route, withQuery } from '../router.svelte';
 
   let { kind, name }: { kind: KindInfo; name: string } = $props();
 
@@ -36,7 +57,13 @@
       {#if kind.writable}
         <ActionButton label={t().resources.edit} permission={discovery.can('resources.write', plural)}>
           {#snippet dialog(onclose)}
-            <EditDialog title="{t().resources.edit} {name}" {kind} {resource} {onclose} onsaved={(saved) => query.load(async () => saved)} />
+            <EditDialog
+              title="{t().resources.edit} {name}"
+              {kind}
+              {resource}
+              {onclose}
+              onsaved={(saved) => query.load(async () => saved)}
+            />
           {/snippet}
         </ActionButton>
       {/if}

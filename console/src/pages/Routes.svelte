@@ -1,6 +1,31 @@
 <!-- Renders the page for the current path. This lazily loaded chunk contains all pages except sign-in and the overview. -->
 <script lang="ts">
-  const { name: page, params } = $derived(matchRoute(route.path, discovery.kinds.map(({ plural }) => plural)));
+  import { discovery } from '../api/discovery.svelte';
+  import ErrorMessage from '../components/ui/ErrorMessage.svelte';
+  import Loading from '../components/ui/Loading.svelte';
+  import { t } from '../i18n/index.svelte';
+  import { matchRoute } from '../model/routes';
+  import { route } from '../router.svelte';
+  import AlertsPage from './AlertsPage.svelte';
+  import AuditLogPage from './AuditLogPage.svelte';
+  import DatabaseListPage from './DatabaseListPage.svelte';
+  import DatabasePage from './DatabasePage.svelte';
+  import ExplorePage from './ExplorePage.svelte';
+  import InstancePage from './InstancePage.svelte';
+  import OperationListPage from './OperationListPage.svelte';
+  import OperationPage from './OperationPage.svelte';
+  import ReportPage from './ReportPage.svelte';
+  import ResourceListPage from './ResourceListPage.svelte';
+  import ResourcePage from './ResourcePage.svelte';
+  import RunbookPage from './RunbookPage.svelte';
+  import UsersPage from './UsersPage.svelte';
+
+  const { name: page, params } = $derived(
+    matchRoute(
+      route.path,
+      discovery.kinds.map(({ plural }) => plural),
+    ),
+  );
   const [first = '', second = '', third = ''] = $derived(params);
   const kind = $derived(discovery.kinds.find(({ plural }) => plural === first));
 </script>

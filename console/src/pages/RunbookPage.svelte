@@ -1,5 +1,7 @@
 <!-- Displays an alert's runbook. -->
 <script lang="ts">
+  import { t } from '../i18n/index.svelte';
+  import { runbooks } from '../runbooks';
 
   let { name }: { name: string } = $props();
 

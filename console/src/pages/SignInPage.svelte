@@ -1,6 +1,16 @@
 <!-- Sign-in with a password or OIDC, and the mandatory change of a one-time password. -->
 <script lang="ts">
   import { onMount } from 'svelte';
+  import type { OidcRedirect } from '../api/generated';
+  import { get } from '../api/http';
+  import { Mutation } from '../api/request.svelte';
+  import { session } from '../api/session.svelte';
+  import PasswordForm from '../components/access/PasswordForm.svelte';
+  import Logo from '../components/shell/Logo.svelte';
+  import Preferences from '../components/shell/Preferences.svelte';
+  import ErrorMessage from '../components/ui/ErrorMessage.svelte';
+  import { t } from '../i18n/index.svelte';
+  import { navigate, route } from '../router.svelte';
 
   const mutation = new Mutation();
   let user = $state('');

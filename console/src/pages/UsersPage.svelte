@@ -1,5 +1,21 @@
 <!-- Lists and manages users and service accounts. -->
 <script lang="ts">
+  import type { User, UserList } from '../api/generated';
+  import { get } from '../api/http';
+  import { Query } from '../api/request.svelte';
+  import AccessTokens from '../components/access/AccessTokens.svelte';
+  import UserDialog from '../components/access/UserDialog.svelte';
+  import ActionButton from '../components/ui/ActionButton.svelte';
+  import Dialog from '../components/ui/Dialog.svelte';
+  import ErrorMessage from '../components/ui/ErrorMessage.svelte';
+  import Loading from '../components/ui/Loading.svelte';
+  import StatusLabel from '../components/ui/StatusLabel.svelte';
+  import Table from '../components/ui/Table.svelte';
+  import { t } from '../i18n/index.svelte';
+  import { formatTime } from '../model/format';
+  import { formatGrant } from '../model/grant';
+  import type { Tone } from '../model/unit';
+
   const users = new Query<UserList>();
   /** The user in the dialog; `null` for a new one. */
   let editing = $state.raw<User | null>();

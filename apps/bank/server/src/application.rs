@@ -124,8 +124,8 @@ impl Application for Bank {
             }
         };
         let end_of_day = runner::run(unit.clone(), self.cut_off, &self.end_of_day_metrics);
-        let tallies = gl_aggregation::run(unit.clone());
-        tokio::join!(end_of_day, tallies, hold_expiry::expire(unit.clone()), clearing);
+        let aggregation = gl_aggregation::run(unit.clone());
+        tokio::join!(end_of_day, aggregation, hold_expiry::expire(unit.clone()), clearing);
     }
 
     fn register(&self, metrics: &mut Registry) {

@@ -1,6 +1,14 @@
 <!-- Lists, creates and revokes the access tokens of a user or service account. -->
 <script lang="ts">
   import { onMount } from 'svelte';
+  import type { AccessToken, AccessTokenList, AccessTokenResponse } from '../../api/generated';
+  import { get, send } from '../../api/http';
+  import { Mutation } from '../../api/request.svelte';
+  import { session } from '../../api/session.svelte';
+  import { t } from '../../i18n/index.svelte';
+  import { formatTime } from '../../model/format';
+  import ErrorMessage from '../ui/ErrorMessage.svelte';
+  import Secret from '../ui/Secret.svelte';
 
   let { user }: { user: string } = $props();
 

@@ -1,5 +1,16 @@
 <!-- The signed-in user's roles, credentials and sign-out. -->
 <script lang="ts">
+  import { Mutation } from '../../api/request.svelte';
+  import { session } from '../../api/session.svelte';
+  import { t } from '../../i18n/index.svelte';
+  import { formatTime } from '../../model/format';
+  import { formatGrant } from '../../model/grant';
+  import { navigate } from '../../router.svelte';
+  import Dialog from '../ui/Dialog.svelte';
+  import ErrorMessage from '../ui/ErrorMessage.svelte';
+  import AccessTokens from './AccessTokens.svelte';
+  import PasswordForm from './PasswordForm.svelte';
+  import TotpForm from './TotpForm.svelte';
 
   let { onclose }: { onclose: () => void } = $props();
 

@@ -1,5 +1,11 @@
 <!-- Issues an access token for a client of an application. -->
 <script lang="ts">
+  import type { AppToken, AppTokenRequest } from '../../api/generated';
+  import { apiPath, send } from '../../api/http';
+  import { t } from '../../i18n/index.svelte';
+  import CopyField from '../ui/CopyField.svelte';
+  import FormDialog from '../ui/FormDialog.svelte';
+
   let { name, onclose }: { name: string; onclose: () => void } = $props();
 
   const text = $derived(t().appToken);

@@ -1,5 +1,19 @@
 <!-- Lists, creates and revokes the tokens with which a host joins a data center. -->
 <script lang="ts">
+  import type { JoinToken, JoinTokenList } from '../../api/generated';
+  import { apiPath, get, send } from '../../api/http';
+  import { createJoinToken } from '../../api/join';
+  import { live } from '../../api/live.svelte';
+  import { Mutation, Query } from '../../api/request.svelte';
+  import { t } from '../../i18n/index.svelte';
+  import { formatTime } from '../../model/format';
+  import ActionButton from '../ui/ActionButton.svelte';
+  import CopyField from '../ui/CopyField.svelte';
+  import DurationSelect from '../ui/DurationSelect.svelte';
+  import ErrorMessage from '../ui/ErrorMessage.svelte';
+  import FormDialog from '../ui/FormDialog.svelte';
+  import Section from '../ui/Section.svelte';
+
   let { dc }: { dc: string } = $props();
 
   const POLL_MS = 5_000;
@@ -26,7 +40,16 @@
     <div class="toolbar">
       <ActionButton label={text.create} permission="tokens.write">
         {#snippet dialog(close)}
-          <FormDialog title={text.create} effects={text.effects(dc)} hasResult={!!created} {onsubmit} onclose={() => { close(); created = null; }}>
+          <FormDialog
+            title={text.create}
+            effects={text.effects(dc)}
+            hasResult={!!created}
+            {onsubmit}
+            onclose={() => {
+              close();
+              created = null;
+            }}
+          >
             <DurationSelect label={text.validity} bind:hours />
             {#snippet result()}
               <CopyField label={text.command} value={created?.command ?? ''} />

@@ -1,5 +1,9 @@
 <!-- Changes the password. `current` skips the prompt for a password that was just entered. -->
 <script lang="ts">
+  import { Mutation } from '../../api/request.svelte';
+  import { session } from '../../api/session.svelte';
+  import { t } from '../../i18n/index.svelte';
+  import ErrorMessage from '../ui/ErrorMessage.svelte';
 
   let { current = '', ondone }: { current?: string; ondone?: () => void } = $props();
 
@@ -31,14 +35,7 @@
   <p class="small muted">{t().password.rule}</p>
   <label>
     {t().password.confirm}
-    <input
-      type="password"
-      name="confirm"
-      autocomplete="new-password"
-      required
-      aria-invalid={mismatch}
-      bind:value={confirmation}
-    />
+    <input type="password" name="confirm" autocomplete="new-password" required aria-invalid={mismatch} bind:value={confirmation} />
   </label>
   {#if mismatch}<p class="small">{t().password.mismatch}</p>{/if}
   <ErrorMessage problem={mutation.problem} />

@@ -2,6 +2,13 @@
 <script lang="ts">
   import { onMount } from 'svelte';
   import { encode } from 'uqr';
+  import type { RecoveryCodes, TotpSetup } from '../../api/generated';
+  import { get, send } from '../../api/http';
+  import { Mutation } from '../../api/request.svelte';
+  import { session } from '../../api/session.svelte';
+  import { t } from '../../i18n/index.svelte';
+  import ErrorMessage from '../ui/ErrorMessage.svelte';
+  import Secret from '../ui/Secret.svelte';
 
   let { ondone }: { ondone: () => void } = $props();
 
@@ -11,14 +18,13 @@
   let recovery = $state.raw<string[]>([]);
 
   const qrCode = $derived(setup && encode(setup.uri, { border: 4 }));
-  const path = $derived(
-    qrCode?.data.flatMap((row, y) => row.flatMap((dark, x) => (dark ? [`M${x} ${y}h1v1h-1z`] : []))).join('') ?? '',
-  );
+  const path = $derived(qrCode?.data.flatMap((row, y) => row.flatMap((dark, x) => (dark ? [`M${x} ${y}h1v1h-1z`] : []))).join('') ?? '');
 
-  onMount(() =>
-    void mutation.run(async () => {
-      setup = await get<TotpSetup>('/v1/session/second-factor');
-    }),
+  onMount(
+    () =>
+      void mutation.run(async () => {
+        setup = await get<TotpSetup>('/v1/session/second-factor');
+      }),
   );
 
   async function submit(event: SubmitEvent) {

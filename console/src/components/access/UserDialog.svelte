@@ -1,5 +1,13 @@
 <!-- Creates or edits a user, or resets their credentials. Some changes require approval. -->
 <script lang="ts">
+  import type { OperationResponse, User, UserRequest } from '../../api/generated';
+  import { apiPath, precondition, send } from '../../api/http';
+  import { Mutation } from '../../api/request.svelte';
+  import { t, translate } from '../../i18n/index.svelte';
+  import { isScoped, parseGrants } from '../../model/grant';
+  import FormDialog from '../ui/FormDialog.svelte';
+  import Secret from '../ui/Secret.svelte';
+
   let { user, onclose }: { user: User | null; onclose: () => void } = $props();
 
   const mutation = new Mutation();
@@ -26,18 +34,34 @@
   const reset = () => mutation.run(async () => showResult(await send('POST', apiPath('users', name, 'reset'), {})));
 </script>
 
-<FormDialog title={name || t().users.create} submitLabel={t().save} disabled={grants.length === 0} hasResult={!!(password || pending)} {mutation} {onsubmit} {onclose}>
+<FormDialog
+  title={name || t().users.create}
+  submitLabel={t().save}
+  disabled={grants.length === 0}
+  hasResult={!!(password || pending)}
+  {mutation}
+  {onsubmit}
+  {onclose}
+>
   {#if !user}
-    <label>{t().signIn.user} <input required pattern="[a-z0-9]([a-z0-9\-]*[a-z0-9])?" maxlength="63" autocapitalize="none" bind:value={form.name} /></label>
+    <label>
+      {t().signIn.user}
+      <input required pattern="[a-z0-9]([a-z0-9\-]*[a-z0-9])?" maxlength="63" autocapitalize="none" bind:value={form.name} />
+    </label>
   {/if}
   <label>{t().users.display} <input maxlength="100" bind:value={form.display} /></label>
   <fieldset>
     <legend>{t().users.roles}</legend>
     {#each Object.entries(t().roles) as [role, label] (role)}
-      <label><input type="checkbox" value={role} bind:group={globalRoles} /> {label} <span class="muted">{translate(t().roleDescriptions, role)}</span></label>
+      <label>
+        <input type="checkbox" value={role} bind:group={globalRoles} />
+        {label} <span class="muted">{translate(t().roleDescriptions, role)}</span>
+      </label>
     {/each}
   </fieldset>
-  <label>{t().users.scopedRoles} <input placeholder="operator@chengdu-1" autocapitalize="none" spellcheck="false" bind:value={scopedRoles} /></label>
+  <label>
+    {t().users.scopedRoles} <input placeholder="operator@chengdu-1" autocapitalize="none" spellcheck="false" bind:value={scopedRoles} />
+  </label>
   {#if user}
     <label><input type="checkbox" bind:checked={form.disabled} /> {t().users.disabled}</label>
   {:else}
@@ -49,7 +73,11 @@
   {#snippet result()}
     {#if pending}
       <p class="subtitle">{t().approval.required}</p>
-      {#if pending.password_share}<Secret title={t().approval.share(1, form.name)} texts={[pending.password_share]} note={t().approval.shareNote} />{/if}
+      {#if pending.password_share}<Secret
+          title={t().approval.share(1, form.name)}
+          texts={[pending.password_share]}
+          note={t().approval.shareNote}
+        />{/if}
     {:else}
       <Secret title={t().users.password(form.name)} texts={[password]} note={t().users.note} />
     {/if}

@@ -1,5 +1,16 @@
 <!-- Four-eyes approval: shows an operation's summary and potential data loss, and approves or rejects it. -->
 <script lang="ts">
+  import type { Operation } from '../../api/generated';
+  import { Mutation } from '../../api/request.svelte';
+  import { controlOperation } from '../../api/resources';
+  import { operationTitle, t } from '../../i18n/index.svelte';
+  import { formatBytes, formatTime } from '../../model/format';
+  import { requestSummary } from '../../model/operation';
+  import FormDialog from '../ui/FormDialog.svelte';
+  import Properties from '../ui/Properties.svelte';
+  import Secret from '../ui/Secret.svelte';
+  import StatusLabel from '../ui/StatusLabel.svelte';
+
   let { operation, onclose }: { operation: Operation; onclose: () => void } = $props();
 
   const mutation = new Mutation();
@@ -10,9 +21,22 @@
   const reject = () => mutation.run(() => controlOperation(operation, 'reject').then(onclose));
 </script>
 
-<FormDialog title={operationTitle(operation)} submitLabel={t().approval.approve} effects={t().effects[spec.type]} hasResult={!!share} {mutation} {onsubmit} {onclose}>
+<FormDialog
+  title={operationTitle(operation)}
+  submitLabel={t().approval.approve}
+  effects={t().effects[spec.type]}
+  hasResult={!!share}
+  {mutation}
+  {onsubmit}
+  {onclose}
+>
   <p lang="en">{requestSummary(operation)}</p>
-  <Properties items={[[t().fields.requested_by, spec.requested_by], [t().approval.deadline, status.approval && formatTime(status.approval.expires_at)]]} />
+  <Properties
+    items={[
+      [t().fields.requested_by, spec.requested_by],
+      [t().approval.deadline, status.approval && formatTime(status.approval.expires_at)],
+    ]}
+  />
   {#if status.approval?.data_loss && spec.type !== 'suspend-sync'}
     {@const { lag, unreported_ms, reason, to } = status.approval.data_loss}
     <h3><StatusLabel tone="critical">{t().approval.dataLoss(to)}</StatusLabel></h3>

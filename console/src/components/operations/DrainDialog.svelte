@@ -1,5 +1,11 @@
 <!-- Drains or undrains a data center and shows the propagation to the gateways. -->
 <script lang="ts">
+  import { live } from '../../api/live.svelte';
+  import { OperationStarter } from '../../api/resources';
+  import { t } from '../../i18n/index.svelte';
+  import { routingPropagation } from '../../model/datacenter';
+  import FormDialog from '../ui/FormDialog.svelte';
+
   let { type: initialType, dc, onclose }: { type: 'drain' | 'undrain'; dc: string; onclose: () => void } = $props();
 
   // A concurrent drain must not reverse the action that the user is confirming.

@@ -1,5 +1,13 @@
 <!-- Configures and starts a drill on a data center or unit. -->
 <script lang="ts">
+  import { live } from '../../api/live.svelte';
+  import { OperationStarter } from '../../api/resources';
+  import { t } from '../../i18n/index.svelte';
+  import { pathTo } from '../../model/routes';
+  import { navigate } from '../../router.svelte';
+  import ActionButton from '../ui/ActionButton.svelte';
+  import FormDialog from '../ui/FormDialog.svelte';
+
   let { kind, object }: { kind: 'datacenters' | 'units'; object: string } = $props();
 
   const MOVES = 3;

@@ -1,5 +1,10 @@
 <!-- An operation's events with their time offsets, followed by its current state. -->
 <script lang="ts">
+  import type { Operation } from '../../api/generated';
+  import { live } from '../../api/live.svelte';
+  import { t } from '../../i18n/index.svelte';
+  import { formatOffset } from '../../model/format';
+  import { displayState, eventLabel, isFinished, targetUnit } from '../../model/operation';
 
   let { operation }: { operation: Operation } = $props();
 

@@ -1,5 +1,14 @@
 <!-- Displays a signed evidence report. The signature is verified offline, with an independently obtained key. -->
 <script lang="ts">
+  import type { Envelope, Report } from '../../api/generated';
+  import { t, translate } from '../../i18n/index.svelte';
+  import { formatNumber, formatOffset, formatTime } from '../../model/format';
+  import { eventLabel, stateTone } from '../../model/operation';
+  import Properties from '../ui/Properties.svelte';
+  import Section from '../ui/Section.svelte';
+  import StatusLabel from '../ui/StatusLabel.svelte';
+  import Table from '../ui/Table.svelte';
+
   let { envelope, standalone }: { envelope: Envelope; standalone: boolean } = $props();
 
   const payload = $derived(Uint8Array.from(atob(envelope.payload), (char) => char.charCodeAt(0)));
@@ -10,7 +19,12 @@
 
 {#if standalone}
   <h1 lang="en">{report.subject}</h1>
-  <Properties items={[[t().fields.requested_by, report.requested_by], [t().fields.started_at, formatTime(report.started_at)]]} />
+  <Properties
+    items={[
+      [t().fields.requested_by, report.requested_by],
+      [t().fields.started_at, formatTime(report.started_at)],
+    ]}
+  />
 {/if}
 <Section title={text.title}>
   {#snippet aside()}
@@ -51,7 +65,11 @@
     <dl>
       {#each report.measurements as { name, value, unit, limit }, index (index)}
         <dt lang="en">{name}</dt>
-        <dd class:exceeded={limit != null && value > limit}>{formatNumber(value)} {unit} {limit == null ? '' : text.limit(formatNumber(limit))}</dd>
+        <dd class:exceeded={limit != null && value > limit}>
+          {formatNumber(value)}
+          {unit}
+          {limit == null ? '' : text.limit(formatNumber(limit))}
+        </dd>
       {/each}
     </dl>
   {/if}
@@ -60,8 +78,12 @@
     <dl>
       {#each report.rules as { name, holds, unknown, detail }, index (index)}
         {@const title = translate(t().rules, name)}
-        <dt>{#if holds == null}{title}{:else}<StatusLabel tone={holds ? 'ok' : 'critical'}>{title}</StatusLabel>{/if}</dt>
-        <dd class="muted">{#if holds == null}{unknown ? t().values.unknown : text.notEvaluated}:{/if} <span lang="en">{detail}</span></dd>
+        <dt>
+          {#if holds == null}{title}{:else}<StatusLabel tone={holds ? 'ok' : 'critical'}>{title}</StatusLabel>{/if}
+        </dt>
+        <dd class="muted">
+          {#if holds == null}{unknown ? t().values.unknown : text.notEvaluated}:{/if} <span lang="en">{detail}</span>
+        </dd>
       {/each}
     </dl>
   {/if}
@@ -73,9 +95,24 @@
 </Section>
 
 <style>
-  h3 { margin: var(--s5) 0 var(--s2); }
-  dl { display: grid; grid-template-columns: fit-content(50%) 1fr; gap: var(--s1) var(--s4); margin: var(--s2) 0; }
-  .bar { display: inline-block; height: 10px; background: var(--accent); }
-  .exceeded { color: var(--critical); }
-  code { overflow-wrap: anywhere; }
+  h3 {
+    margin: var(--s5) 0 var(--s2);
+  }
+  dl {
+    display: grid;
+    grid-template-columns: fit-content(50%) 1fr;
+    gap: var(--s1) var(--s4);
+    margin: var(--s2) 0;
+  }
+  .bar {
+    display: inline-block;
+    height: 10px;
+    background: var(--accent);
+  }
+  .exceeded {
+    color: var(--critical);
+  }
+  code {
+    overflow-wrap: anywhere;
+  }
 </style>

@@ -1,6 +1,12 @@
 <!-- Requests a move to one of the data centers that pass the readiness checks. -->
 <script lang="ts">
   import { onMount } from 'svelte';
+  import type { Readiness, UnitView } from '../../api/generated';
+  import { get } from '../../api/http';
+  import { Mutation } from '../../api/request.svelte';
+  import { OperationStarter } from '../../api/resources';
+  import { t } from '../../i18n/index.svelte';
+  import FormDialog from '../ui/FormDialog.svelte';
 
   let { view, preferred, onclose }: { view: UnitView; preferred: string | undefined; onclose: () => void } = $props();
 
@@ -21,7 +27,14 @@
   );
 </script>
 
-<FormDialog title="{t().workflows.move} {unit}" effects={t().effects['move']} disabled={!to} onsubmit={() => starter.start('move', { unit, to })} {mutation} {onclose}>
+<FormDialog
+  title="{t().workflows.move} {unit}"
+  effects={t().effects['move']}
+  disabled={!to}
+  onsubmit={() => starter.start('move', { unit, to })}
+  {mutation}
+  {onclose}
+>
   <fieldset>
     <legend>{t().fields.to}</legend>
     {#each destinations as { dc, failure } (dc)}

@@ -1,5 +1,14 @@
 <!-- The buttons that apply to an operation's state: review, withdraw, pause, resume and cancel. -->
 <script lang="ts">
+  import type { Operation } from '../../api/generated';
+  import { Mutation } from '../../api/request.svelte';
+  import { controlOperation } from '../../api/resources';
+  import { session } from '../../api/session.svelte';
+  import { t } from '../../i18n/index.svelte';
+  import { availableControls } from '../../model/operation';
+  import ActionButton from '../ui/ActionButton.svelte';
+  import ErrorMessage from '../ui/ErrorMessage.svelte';
+
   let { operation, onreview }: { operation: Operation; onreview: () => void } = $props();
 
   const mutation = new Mutation();
@@ -8,7 +17,13 @@
 
 <div class="toolbar">
   {#if operation.status.state === 'awaiting'}
-    <ActionButton primary label="{t().approval.review}…" permission="operations.approve" blocked={isRequester && t().approval.required} onclick={onreview} />
+    <ActionButton
+      primary
+      label="{t().approval.review}…"
+      permission="operations.approve"
+      blocked={isRequester && t().approval.required}
+      onclick={onreview}
+    />
     {#if isRequester}
       <button type="button" onclick={() => mutation.run(() => controlOperation(operation, 'reject'))}>{t().approval.withdraw}</button>
     {/if}
@@ -16,7 +31,11 @@
     <span class="muted">{t().operations.irreversible}</span>
   {/if}
   {#each availableControls(operation) as verb (verb)}
-    <ActionButton label={t().operations.controls[verb]} permission="operations.create" onclick={() => mutation.run(() => controlOperation(operation, verb))} />
+    <ActionButton
+      label={t().operations.controls[verb]}
+      permission="operations.create"
+      onclick={() => mutation.run(() => controlOperation(operation, verb))}
+    />
   {/each}
   <ErrorMessage problem={mutation.problem} />
 </div>

@@ -1,5 +1,14 @@
 <!-- Operations and evidence reports, newest first. -->
 <script lang="ts">
+  import type { EvidenceSummary, Operation } from '../../api/generated';
+  import { live } from '../../api/live.svelte';
+  import { operationTitle, t } from '../../i18n/index.svelte';
+  import { formatTime } from '../../model/format';
+  import { displayState, elapsedMs, operationHistory, stateTone } from '../../model/operation';
+  import { pathTo } from '../../model/routes';
+  import StatusLabel from '../ui/StatusLabel.svelte';
+  import Table from '../ui/Table.svelte';
+
   let { operations, reports = [] }: { operations: Operation[]; reports?: EvidenceSummary[] } = $props();
 
   const fields = $derived(t().fields);
@@ -21,6 +30,8 @@
 
 <style>
   @media (width < 720px) {
-    div :global(tr > :nth-last-child(-n + 2)) { display: none; }
+    div :global(tr > :nth-last-child(-n + 2)) {
+      display: none;
+    }
   }
 </style>

@@ -1,5 +1,15 @@
 <!-- Runs a failover preflight check: a test promotion of a standby's copy, and certificate checks. -->
 <script lang="ts">
+  import type { PreflightStatus, UnitView } from '../../api/generated';
+  import { apiPath, get, send } from '../../api/http';
+  import { Query } from '../../api/request.svelte';
+  import { t } from '../../i18n/index.svelte';
+  import { stateTone } from '../../model/operation';
+  import { standbysOf } from '../../model/unit';
+  import ErrorMessage from '../ui/ErrorMessage.svelte';
+  import FormDialog from '../ui/FormDialog.svelte';
+  import StatusLabel from '../ui/StatusLabel.svelte';
+
   let { view, onclose }: { view: UnitView; onclose: () => void } = $props();
 
   const POLL_MS = 1_000;
@@ -21,7 +31,9 @@
 <FormDialog title={text.title} submitLabel={text.run} effects={text.effects(dc)} hasResult={!!id} {onsubmit} {onclose}>
   <label>
     {t().fields.dc}
-    <select required bind:value={dc}>{#each standbysOf(view) as standby (standby)}<option>{standby}</option>{/each}</select>
+    <select required bind:value={dc}>
+      {#each standbysOf(view) as standby (standby)}<option>{standby}</option>{/each}
+    </select>
   </label>
   {#snippet result()}
     <p class="subtitle">{t().resources.located(view.unit.metadata.name, dc)}</p>

@@ -1,5 +1,11 @@
 <!-- Confirms a standby rebuild and shows its progress. -->
 <script lang="ts">
+  import type { RebuildRequest, UnitView } from '../../api/generated';
+  import { OperationStarter } from '../../api/resources';
+  import { t } from '../../i18n/index.svelte';
+  import { rebuildProgress } from '../../model/database';
+  import FormDialog from '../ui/FormDialog.svelte';
+
   let { view, dc, onclose }: { view: UnitView; dc: string; onclose: () => void } = $props();
 
   const TYPE = 'request-rebuild';
@@ -10,7 +16,13 @@
   const onsubmit = async () => (request = (await starter.start(TYPE, { unit, dc })).status.result as RebuildRequest);
 </script>
 
-<FormDialog title="{t().workflows[TYPE]} {t().resources.located(unit, dc)}" effects={t().effects[TYPE]} hasResult={!!request} {onsubmit} {onclose}>
+<FormDialog
+  title="{t().workflows[TYPE]} {t().resources.located(unit, dc)}"
+  effects={t().effects[TYPE]}
+  hasResult={!!request}
+  {onsubmit}
+  {onclose}
+>
   {#snippet result()}
     {@const progress = rebuildProgress(view, request!)}
     <p>{t().rebuild[progress]}</p>

@@ -1,5 +1,11 @@
 <!-- The most recent operations on some resources of one kind. -->
 <script lang="ts">
+  import { live } from '../../api/live.svelte';
+  import { t } from '../../i18n/index.svelte';
+  import { affects } from '../../model/operation';
+  import Section from '../ui/Section.svelte';
+  import OperationTable from './OperationTable.svelte';
+
   let { plural, names }: { plural: string; names: string[] } = $props();
 
   const MAX_ROWS = 10;

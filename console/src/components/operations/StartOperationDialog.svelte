@@ -1,6 +1,20 @@
 <!-- Starts any workflow from a form generated from its parameter schema. -->
 <script lang="ts">
-  let { workflows, target, onclose }: { workflows: WorkflowInfo[]; target: { kind: string; name: string } | undefined; onclose: () => void } = $props();
+  import type { WorkflowInfo } from '../../api/generated';
+  import { Mutation } from '../../api/request.svelte';
+  import { OperationStarter } from '../../api/resources';
+  import { t, translate } from '../../i18n/index.svelte';
+  import { pathTo } from '../../model/routes';
+  import { type JsonSchema, initialValue, targetParameter } from '../../model/schema';
+  import { navigate } from '../../router.svelte';
+  import SchemaField from '../schema/SchemaField.svelte';
+  import FormDialog from '../ui/FormDialog.svelte';
+
+  let {
+    workflows,
+    target,
+    onclose,
+  }: { workflows: WorkflowInfo[]; target: { kind: string; name: string } | undefined; onclose: () => void } = $props();
 
   const starter = new OperationStarter();
   const mutation = new Mutation();
@@ -31,6 +45,13 @@
     {/each}
   </fieldset>
   {#key type}
-    {#if type}<SchemaField schema={root} {root} path="params" problem={mutation.problem} value={params} onchange={(value) => (params = value)} />{/if}
+    {#if type}<SchemaField
+        schema={root}
+        {root}
+        path="params"
+        problem={mutation.problem}
+        value={params}
+        onchange={(value) => (params = value)}
+      />{/if}
   {/key}
 </FormDialog>

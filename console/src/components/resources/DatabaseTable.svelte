@@ -1,5 +1,12 @@
 <!-- Database replicas with their state and replication lag. -->
 <script lang="ts">
+  import { formatMetric, t } from '../../i18n/index.svelte';
+  import { type Database, databaseTone } from '../../model/database';
+  import { pathTo } from '../../model/routes';
+  import { replicaState, replicationMode } from '../../model/unit';
+  import StatusLabel from '../ui/StatusLabel.svelte';
+  import Table from '../ui/Table.svelte';
+
   let { items }: { items: Database[] } = $props();
 
   const fields = $derived(t().fields);

@@ -1,6 +1,13 @@
 <!-- Deletes a resource after its name is typed. An initial dry run reports dependents. -->
 <script lang="ts">
   import { onMount } from 'svelte';
+  import { Mutation } from '../../api/request.svelte';
+  import { deleteResource } from '../../api/resources';
+  import { t } from '../../i18n/index.svelte';
+  import type { Resource } from '../../model/resource';
+  import { pathTo } from '../../model/routes';
+  import { navigate } from '../../router.svelte';
+  import FormDialog from '../ui/FormDialog.svelte';
 
   let { plural, resource, onclose }: { plural: string; resource: Resource; onclose: () => void } = $props();
 

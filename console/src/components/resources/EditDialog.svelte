@@ -1,6 +1,16 @@
 <!-- Creates or edits a resource of any kind, as a form or as YAML, with dry-run validation. -->
 <script lang="ts">
   import { onMount } from 'svelte';
+  import type { KindInfo } from '../../api/generated';
+  import { apiPath, get } from '../../api/http';
+  import { Mutation } from '../../api/request.svelte';
+  import { putResource } from '../../api/resources';
+  import { t } from '../../i18n/index.svelte';
+  import { type Resource, type ResourceDraft, changedFields, formatValue, isObject, toDraft } from '../../model/resource';
+  import { type JsonSchema, initialValue } from '../../model/schema';
+  import SchemaField from '../schema/SchemaField.svelte';
+  import YamlInput from '../schema/YamlInput.svelte';
+  import FormDialog from '../ui/FormDialog.svelte';
 
   interface Props {
     title: string;
@@ -23,7 +33,9 @@
   let tab = $state<'form' | 'yaml'>('form');
 
   const specSchema = $derived(root?.properties?.['spec'] ?? {});
-  const metadataSchema = original ? { properties: { labels: {} } } : { properties: { name: { type: 'string' }, labels: {} }, required: ['name'] };
+  const metadataSchema = original
+    ? { properties: { labels: {} } }
+    : { properties: { name: { type: 'string' }, labels: {} }, required: ['name'] };
   const changes = $derived(original && root ? changedFields(toDraft(original), draft) : []);
 
   onMount(() =>
@@ -55,7 +67,14 @@
       <YamlInput attributes={{ 'aria-label': 'YAML' }} value={draft} onchange={(value) => (draft = isObject(value) ? value : {})} />
     {:else}
       {#each [['metadata', metadataSchema], ['spec', specSchema]] as const as [path, schema] (path)}
-        <SchemaField {schema} {root} {path} problem={mutation.problem} value={draft[path]} onchange={(value) => (draft = { ...draft, [path]: value })} />
+        <SchemaField
+          {schema}
+          {root}
+          {path}
+          problem={mutation.problem}
+          value={draft[path]}
+          onchange={(value) => (draft = { ...draft, [path]: value })}
+        />
       {/each}
     {/if}
     <p class="muted">{t().resources.manifest}</p>

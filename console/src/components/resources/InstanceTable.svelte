@@ -1,5 +1,12 @@
 <!-- Application instances with their readiness and process details. -->
 <script lang="ts">
+  import { t } from '../../i18n/index.svelte';
+  import { INSTANCE_TONES, type Instance } from '../../model/application';
+  import { pathTo } from '../../model/routes';
+  import Section from '../ui/Section.svelte';
+  import StatusLabel from '../ui/StatusLabel.svelte';
+  import Table from '../ui/Table.svelte';
+
   let { items }: { items: Instance[] } = $props();
 
   const fields = $derived(t().fields);

@@ -1,5 +1,9 @@
 <!-- Warnings derived from the platform status, with links to the affected resources. -->
 <script lang="ts">
+  import { t } from '../../i18n/index.svelte';
+  import type { Notice } from '../../model/notices';
+  import { pathTo } from '../../model/routes';
+  import StatusLabel from '../ui/StatusLabel.svelte';
 
   let { notices }: { notices: Notice[] } = $props();
 

@@ -1,5 +1,13 @@
 <!-- Renders a form control for a JSON Schema, recursively. Maps and unions are edited as YAML. -->
 <script lang="ts">
+  import { discovery } from '../../api/discovery.svelte';
+  import type { ErrorDetails } from '../../api/http';
+  import { Query } from '../../api/request.svelte';
+  import { listResources } from '../../api/resources';
+  import { t, translate } from '../../i18n/index.svelte';
+  import { type Resource, isObject } from '../../model/resource';
+  import { type JsonSchema, initialValue, resolveSchema, schemaFields } from '../../model/schema';
+  import YamlInput from './YamlInput.svelte';
   import SchemaField from './SchemaField.svelte';
 
   interface Props {
@@ -34,7 +42,9 @@
   $effect(() => {
     if (plural) void referenced.load(() => listResources(plural));
   });
-  const choices = $derived(element.enum ?? (plural && !referenced.problem ? (referenced.value ?? []).map(({ metadata }) => metadata.name) : null));
+  const choices = $derived(
+    element.enum ?? (plural && !referenced.problem ? (referenced.value ?? []).map(({ metadata }) => metadata.name) : null),
+  );
   const options = $derived([...new Set([...(choices ?? []), ...[value ?? []].flat().map(String)])]);
   const optionLabel = (option: string) => (element.enum ? translate(t().values, option) : option);
   const toggle = (option: string) => onchange(items.includes(option) ? items.filter((item) => item !== option) : [...items, option]);
@@ -70,7 +80,15 @@
         {#each items as item, index (`${index}/${items.length}`)}
           {@const replace = (...next: unknown[]) => onchange([...items.slice(0, index), ...next, ...items.slice(index + 1)])}
           <div class="item">
-            <SchemaField schema={element} {root} label="{label} {index + 1}" path="{path}[{index}]" {problem} value={item} onchange={replace} />
+            <SchemaField
+              schema={element}
+              {root}
+              label="{label} {index + 1}"
+              path="{path}[{index}]"
+              {problem}
+              value={item}
+              onchange={replace}
+            />
             <button type="button" onclick={() => replace()}>{t().resources.remove}</button>
           </div>
         {/each}
@@ -115,9 +133,27 @@
 {/if}
 
 <style>
-  label[for], fieldset > legend { margin-bottom: 2px; font-weight: 600; }
-  .invalid > :is(label, legend) { color: var(--critical); }
-  .fields { display: grid; gap: var(--s3); }
-  .nested { margin-top: var(--s2); padding-left: var(--s3); border-left: 2px solid var(--border); }
-  .item { display: grid; grid-template-columns: 1fr auto; gap: var(--s2); align-items: end; }
+  label[for],
+  fieldset > legend {
+    margin-bottom: 2px;
+    font-weight: 600;
+  }
+  .invalid > :is(label, legend) {
+    color: var(--critical);
+  }
+  .fields {
+    display: grid;
+    gap: var(--s3);
+  }
+  .nested {
+    margin-top: var(--s2);
+    padding-left: var(--s3);
+    border-left: 2px solid var(--border);
+  }
+  .item {
+    display: grid;
+    grid-template-columns: 1fr auto;
+    gap: var(--s2);
+    align-items: end;
+  }
 </style>

@@ -1,5 +1,11 @@
 <!-- Displays a JSON value recursively. Its schema provides the field order, descriptions and links to other resources. -->
 <script lang="ts">
+  import { discovery } from '../../api/discovery.svelte';
+  import { t, translate } from '../../i18n/index.svelte';
+  import { formatTime } from '../../model/format';
+  import { formatValue, isObject } from '../../model/resource';
+  import { pathTo } from '../../model/routes';
+  import { type JsonSchema, resolveSchema, selectVariant } from '../../model/schema';
   import SchemaValue from './SchemaValue.svelte';
 
   let { value, schema: unresolved = {}, root }: { value: unknown; schema?: JsonSchema | undefined; root: JsonSchema } = $props();
@@ -31,6 +37,15 @@
 {/if}
 
 <style>
-  dl { display: grid; grid-template-columns: min(25%, 170px) minmax(0, 1fr); gap: 6px var(--s3); overflow-wrap: anywhere; }
-  .objects > li + li { margin-top: var(--s2); padding-top: var(--s2); border-top: 1px solid var(--border); }
+  dl {
+    display: grid;
+    grid-template-columns: min(25%, 170px) minmax(0, 1fr);
+    gap: 6px var(--s3);
+    overflow-wrap: anywhere;
+  }
+  .objects > li + li {
+    margin-top: var(--s2);
+    padding-top: var(--s2);
+    border-top: 1px solid var(--border);
+  }
 </style>

@@ -3,7 +3,8 @@
   import type { HTMLTextareaAttributes } from 'svelte/elements';
   import { parse, stringify } from 'yaml';
 
-  let { attributes, value, onchange }: { attributes: HTMLTextareaAttributes; value: unknown; onchange: (value: unknown) => void } = $props();
+  let { attributes, value, onchange }: { attributes: HTMLTextareaAttributes; value: unknown; onchange: (value: unknown) => void } =
+    $props();
 
   // svelte-ignore state_referenced_locally
   let text = $state(stringify(value, { aliasDuplicateObjects: false }) ?? '');
@@ -21,10 +22,22 @@
   }
 </script>
 
-<textarea {...attributes} rows={Math.min(24, text.split('\n').length)} placeholder="YAML" spellcheck="false" bind:value={text} {oninput}></textarea>
+<textarea
+  {...attributes}
+  rows={Math.min(24, text.split('\n').length)}
+  placeholder="key: value"
+  spellcheck="false"
+  bind:value={text}
+  {oninput}></textarea>
 {#if error}<pre lang="en">{error}</pre>{/if}
 
 <style>
-  textarea { display: block; font: var(--small) / var(--line) var(--mono); resize: vertical; }
-  pre { color: var(--critical); }
+  textarea {
+    display: block;
+    font: var(--small) / var(--line) var(--mono);
+    resize: vertical;
+  }
+  pre {
+    color: var(--critical);
+  }
 </style>

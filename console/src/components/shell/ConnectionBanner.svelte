@@ -1,5 +1,8 @@
 <!-- Warns that the displayed data is stale while the control plane is unreachable. -->
 <script lang="ts">
+  import { live } from '../../api/live.svelte';
+  import { t } from '../../i18n/index.svelte';
+  import { formatClock } from '../../model/format';
 
   const RESTORED_NOTICE_MS = 8_000;
 
@@ -35,7 +38,11 @@
 </div>
 
 <style>
-  div { position: sticky; top: 0; z-index: 1; }
+  div {
+    position: sticky;
+    top: 0;
+    z-index: 1;
+  }
   p {
     padding: var(--s2) var(--s4);
     text-align: center;

@@ -1,5 +1,7 @@
 <!-- Language and theme toggles. -->
 <script lang="ts">
+  import { language, t } from '../../i18n/index.svelte';
+  import { theme } from '../../theme.svelte';
 
   const other = $derived(language.current === 'en' ? ({ code: 'zh', name: '中文' } as const) : ({ code: 'en', name: 'English' } as const));
 </script>

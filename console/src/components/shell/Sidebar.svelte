@@ -1,5 +1,16 @@
 <!-- Grouped navigation, filtered by permission. Discovered kinds and application reports appear automatically. -->
 <script lang="ts">
+  import { alerts } from '../../api/alerts.svelte';
+  import { discovery } from '../../api/discovery.svelte';
+  import { live } from '../../api/live.svelte';
+  import { session } from '../../api/session.svelte';
+  import { localize, t, translate } from '../../i18n/index.svelte';
+  import { pathTo } from '../../model/routes';
+  import { route } from '../../router.svelte';
+  import AccountDialog from '../access/AccountDialog.svelte';
+  import Logo from './Logo.svelte';
+  import Preferences from './Preferences.svelte';
+
   /** Built-in pages by group, each with the permission that it needs. */
   const PAGES = {
     workloads: { applications: 'status.read', units: 'status.read', databases: 'status.read' },
@@ -9,7 +20,8 @@
   };
 
   const link = (name: string) => ({ href: pathTo(name), label: translate(t().nav, name) });
-  const permitted = (pages: Record<string, string>) => Object.entries(pages).flatMap(([name, action]) => (session.can(action) ? link(name) : []));
+  const permitted = (pages: Record<string, string>) =>
+    Object.entries(pages).flatMap(([name, action]) => (session.can(action) ? link(name) : []));
   const isBuiltIn = (plural: string) => Object.values(PAGES).some((pages) => plural in pages);
 
   const reports = $derived(
@@ -26,7 +38,11 @@
     reports: session.can('reports.read') ? reports : [],
     security: permitted(PAGES.security),
   });
-  const active = $derived(Object.values(groups).flat().find(({ href }) => `${route.path}/`.startsWith(`${href}/`)));
+  const active = $derived(
+    Object.values(groups)
+      .flat()
+      .find(({ href }) => `${route.path}/`.startsWith(`${href}/`)),
+  );
   const unsilenced = $derived(alerts.firing.filter(({ alert }) => !alerts.silenceOf(alert)));
   let menuOpen = $state(false);
   let accountOpen = $state(false);
@@ -65,21 +81,71 @@
 {#if accountOpen}<AccountDialog onclose={() => (accountOpen = false)} />{/if}
 
 <style>
-  header { background: var(--surface); box-shadow: 0 0 0 1px var(--border); }
-  .bar { display: flex; flex-wrap: wrap; align-items: center; justify-content: space-between; padding: var(--s2); }
-  .account { border-top: 1px solid var(--border); }
-  a { display: flex; gap: var(--s2); align-items: center; padding: 6px var(--s3); border-radius: var(--radius); color: var(--foreground); text-decoration: none; }
-  .brand { font-size: var(--large); font-weight: 650; }
-  nav { flex: 1; padding: var(--s2); overflow-y: auto; }
-  p { padding: var(--s4) var(--s3) var(--s1); font-weight: 600; }
-  nav a:is(:hover, [aria-current]) { background: var(--accent-soft); color: var(--accent-strong); }
-  .count { padding: 0 6px; border-radius: 9px; background: var(--warning); color: var(--surface); font-weight: 600; }
-  .count.critical { background: var(--critical); }
+  header {
+    background: var(--surface);
+    box-shadow: 0 0 0 1px var(--border);
+  }
+  .bar {
+    display: flex;
+    flex-wrap: wrap;
+    align-items: center;
+    justify-content: space-between;
+    padding: var(--s2);
+  }
+  .account {
+    border-top: 1px solid var(--border);
+  }
+  a {
+    display: flex;
+    gap: var(--s2);
+    align-items: center;
+    padding: 6px var(--s3);
+    border-radius: var(--radius);
+    color: var(--foreground);
+    text-decoration: none;
+  }
+  .brand {
+    font-size: var(--large);
+    font-weight: 650;
+  }
+  nav {
+    flex: 1;
+    padding: var(--s2);
+    overflow-y: auto;
+  }
+  p {
+    padding: var(--s4) var(--s3) var(--s1);
+    font-weight: 600;
+  }
+  nav a:is(:hover, [aria-current]) {
+    background: var(--accent-soft);
+    color: var(--accent-strong);
+  }
+  .count {
+    padding: 0 6px;
+    border-radius: 9px;
+    background: var(--warning);
+    color: var(--surface);
+    font-weight: 600;
+  }
+  .count.critical {
+    background: var(--critical);
+  }
   @media (width >= 900px) {
-    .sidebar { position: sticky; top: 0; display: flex; flex-direction: column; height: 100vh; }
-    .menu { display: none; }
+    .sidebar {
+      position: sticky;
+      top: 0;
+      display: flex;
+      flex-direction: column;
+      height: 100vh;
+    }
+    .menu {
+      display: none;
+    }
   }
   @media (width < 900px) {
-    .collapsed :is(nav, .account) { display: none; }
+    .collapsed :is(nav, .account) {
+      display: none;
+    }
   }
 </style>

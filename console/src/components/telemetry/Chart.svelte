@@ -1,6 +1,10 @@
 <!-- A time series chart with a pointer and keyboard cursor, and drag-to-zoom. -->
 <script lang="ts">
   import type { ECharts } from 'echarts/core';
+  import { CHART_MARGIN, type ChartStyle, chartOptions } from '../../model/chart';
+  import { formatTime } from '../../model/format';
+  import { type ChartData, axisTicks } from '../../model/series';
+  import { theme } from '../../theme.svelte';
 
   interface Props {
     data: ChartData;
@@ -91,7 +95,13 @@
     const from = cursor ?? last;
     const page = Math.ceil(last / 10);
     const next = {
-      ArrowLeft: from - 1, ArrowRight: from + 1, PageDown: from - page, PageUp: from + page, Home: 0, End: last, Escape: null,
+      ArrowLeft: from - 1,
+      ArrowRight: from + 1,
+      PageDown: from - page,
+      PageUp: from + page,
+      Home: 0,
+      End: last,
+      Escape: null,
     }[event.key];
     if (next === undefined) return;
     event.preventDefault();
@@ -119,13 +129,25 @@
     <div class="plot" bind:this={canvas} aria-hidden="true"></div>
     <svg {width} {height} aria-hidden="true">
       {#if dragStart !== null && cursor !== null}
-        <rect class="selection" x={x(Math.min(dragStart, cursor))} y={CHART_MARGIN.top} width={Math.abs(x(cursor) - x(dragStart))} height={baseline - CHART_MARGIN.top} />
+        <rect
+          class="selection"
+          x={x(Math.min(dragStart, cursor))}
+          y={CHART_MARGIN.top}
+          width={Math.abs(x(cursor) - x(dragStart))}
+          height={baseline - CHART_MARGIN.top}
+        />
       {/if}
       {#if cursor !== null}
         <path class="cursor" d="M{x(cursor)} {CHART_MARGIN.top}V{baseline}" />
         {#each data.series as { values }, n (n)}
           {@const value = values[cursor] ?? null}
-          {#if value !== null}<circle class="c{n % 6}" class:dimmed={highlighted !== null && highlighted !== n} cx={x(cursor)} cy={y(value)} r="3" />{/if}
+          {#if value !== null}<circle
+              class="c{n % 6}"
+              class:dimmed={highlighted !== null && highlighted !== n}
+              cx={x(cursor)}
+              cy={y(value)}
+              r="3"
+            />{/if}
         {/each}
       {/if}
     </svg>

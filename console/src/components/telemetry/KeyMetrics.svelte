@@ -1,5 +1,15 @@
 <!-- The overview's stat tiles. Request and error rates come from the gateways' reports and work without Prometheus. -->
 <script lang="ts">
+  import { live } from '../../api/live.svelte';
+  import { Query } from '../../api/request.svelte';
+  import { session } from '../../api/session.svelte';
+  import { SCRAPE_INTERVAL_MS, queryPanels } from '../../api/telemetry';
+  import { formatMetric, formatRate, t } from '../../i18n/index.svelte';
+  import { panelsOf } from '../../model/panels';
+  import type { ChartData } from '../../model/series';
+  import { sparkline } from '../../model/topology';
+  import { HISTORY_LENGTH } from '../../model/traffic';
+
   const WINDOW_MS = 5 * 60_000;
   const BOX = { x: 0, y: 2, width: 200, height: 30 };
 
@@ -15,7 +25,9 @@
   <div class="tile" role="group" aria-label={label}>
     <p class="muted">{label} <span class="small">{t().last(windowMs)}</span></p>
     <strong>{text}</strong>
-    <svg viewBox="0 0 200 34" preserveAspectRatio="none" aria-hidden="true"><path class="area" d={area} /><path class="line" d={line} /></svg>
+    <svg viewBox="0 0 200 34" preserveAspectRatio="none" aria-hidden="true">
+      <path class="area" d={area} /><path class="line" d={line} />
+    </svg>
   </div>
 {/snippet}
 
@@ -31,11 +43,38 @@
 </div>
 
 <style>
-  .tiles { display: grid; grid-template-columns: repeat(auto-fit, minmax(160px, 1fr)); gap: var(--s3); margin-bottom: var(--s5); }
-  .tile { padding: var(--s3); border: 1px solid var(--border); border-radius: var(--radius); background: var(--surface); }
-  p { display: flex; flex-wrap: wrap; gap: 0 var(--s2); justify-content: space-between; }
-  strong { font-size: var(--headline); }
-  svg { display: block; width: 100%; height: 34px; }
-  .area { fill: var(--accent-soft); }
-  .line { fill: none; stroke: var(--accent); vector-effect: non-scaling-stroke; }
+  .tiles {
+    display: grid;
+    grid-template-columns: repeat(auto-fit, minmax(160px, 1fr));
+    gap: var(--s3);
+    margin-bottom: var(--s5);
+  }
+  .tile {
+    padding: var(--s3);
+    border: 1px solid var(--border);
+    border-radius: var(--radius);
+    background: var(--surface);
+  }
+  p {
+    display: flex;
+    flex-wrap: wrap;
+    gap: 0 var(--s2);
+    justify-content: space-between;
+  }
+  strong {
+    font-size: var(--headline);
+  }
+  svg {
+    display: block;
+    width: 100%;
+    height: 34px;
+  }
+  .area {
+    fill: var(--accent-soft);
+  }
+  .line {
+    fill: none;
+    stroke: var(--accent);
+    vector-effect: non-scaling-stroke;
+  }
 </style>

@@ -1,6 +1,18 @@
 <!-- Searches logs, with live tailing for relative time ranges. -->
 <script lang="ts">
   import { untrack } from 'svelte';
+  import { live } from '../../api/live.svelte';
+  import { Query } from '../../api/request.svelte';
+  import { type LogFilter, searchLogs } from '../../api/telemetry';
+  import { t } from '../../i18n/index.svelte';
+  import { type LogEntry, type LogPage, MAX_LOG_LINES, mergeLogs, toLogEntries } from '../../model/log';
+  import type { TimeRange } from '../../model/range';
+  import { buildTrace } from '../../model/trace';
+  import { navigate, route, withQuery } from '../../router.svelte';
+  import Loading from '../ui/Loading.svelte';
+  import LogLines from './LogLines.svelte';
+  import TelemetryError from './TelemetryError.svelte';
+  import TraceView from './TraceView.svelte';
 
   /** `hoveredTime` is the time of the line under the pointer. */
   let { range, hoveredTime = $bindable() }: { range: TimeRange; hoveredTime: number | null } = $props();
@@ -120,7 +132,7 @@
     </label>
   </div>
   <TelemetryError problem={results.problem ?? tail.problem} signal="logs" />
-  {#if spans.length > 0}<TraceView spans={spans} />{/if}
+  {#if spans.length > 0}<TraceView {spans} />{/if}
   {#if lines.length > 0}
     <!-- svelte-ignore a11y_no_noninteractive_tabindex: scrollable regions must be focusable -->
     <div class="lines" tabindex="0" role="region" aria-label={t().fields.logs}>

@@ -1,5 +1,9 @@
 <!-- Log lines that expand to show their fields. -->
 <script lang="ts">
+  import { t } from '../../i18n/index.svelte';
+  import { formatTimestamp } from '../../model/format';
+  import { type LogEntry, logTone } from '../../model/log';
+  import StatusLabel from '../ui/StatusLabel.svelte';
 
   interface Props {
     lines: LogEntry[];
@@ -31,9 +35,11 @@
         {#if open[line.key]}
           <dl>
             {#each Object.entries({ level: line.level, dc: line.dc, unit: line.unit, ...line.fields }) as [name, value] (name)}
-              {#if value !== undefined}<dt>{name}</dt><dd>{stringify(value)}</dd>{/if}
+              {#if value !== undefined}<dt>{name}</dt>
+                <dd>{stringify(value)}</dd>{/if}
             {/each}
-            {#if line.trace}<dt>trace</dt><dd>{line.trace} <a href={trace(line.trace)}>{t().logs.trace}</a></dd>{/if}
+            {#if line.trace}<dt>trace</dt>
+              <dd>{line.trace} <a href={trace(line.trace)}>{t().logs.trace}</a></dd>{/if}
           </dl>
         {/if}
       </details>

@@ -1,5 +1,18 @@
 <!-- Runs a PromQL range query and charts the result. -->
 <script lang="ts">
+  import { Query } from '../../api/request.svelte';
+  import { rangeQuery } from '../../api/telemetry';
+  import { t } from '../../i18n/index.svelte';
+  import { formatCompact } from '../../model/format';
+  import { EXAMPLE_PANELS } from '../../model/panels';
+  import { type TimeRange, absoluteRange } from '../../model/range';
+  import type { ChartData } from '../../model/series';
+  import { navigate, route, withQuery } from '../../router.svelte';
+  import Loading from '../ui/Loading.svelte';
+  import Chart from './Chart.svelte';
+  import ChartLegend from './ChartLegend.svelte';
+  import TelemetryError from './TelemetryError.svelte';
+
   /** `hoveredTime` is the time of the log line under the pointer. */
   let { range, hoveredTime }: { range: TimeRange; hoveredTime: number | null } = $props();
 
@@ -36,7 +49,9 @@
   {#if !query}
     <p class="muted">{t().explore.examples}</p>
     <ul>
-      {#each EXAMPLE_PANELS as example (example.name)}<li><a href={withQuery({ metrics: example.query })}>{t().panels[example.name]}</a></li>{/each}
+      {#each EXAMPLE_PANELS as example (example.name)}<li>
+          <a href={withQuery({ metrics: example.query })}>{t().panels[example.name]}</a>
+        </li>{/each}
     </ul>
   {:else if result.problem}
     <TelemetryError problem={result.problem} signal="metrics" />
@@ -46,7 +61,14 @@
     <p class="empty">{t().panels.none}</p>
   {:else}
     {@const data = { ...all, series: all.series.slice(0, MAX_SERIES) }}
-    <Chart {data} label={t().explore.chart(query)} format={formatCompact} bind:cursor={() => cursor, (step) => (ownCursor = step)} {highlighted} {onselect} />
+    <Chart
+      {data}
+      label={t().explore.chart(query)}
+      format={formatCompact}
+      bind:cursor={() => cursor, (step) => (ownCursor = step)}
+      {highlighted}
+      {onselect}
+    />
     <p class="muted small">{t().explore.zoom}</p>
     {#if all.series.length > MAX_SERIES}<p class="small">{t().explore.truncated(MAX_SERIES, all.series.length)}</p>{/if}
     <ChartLegend series={data.series} {cursor} bind:highlighted />

@@ -1,5 +1,17 @@
 <!-- A grid of small charts with a shared cursor. Each title links to its query. -->
 <script lang="ts">
+  import { live } from '../../api/live.svelte';
+  import { Query } from '../../api/request.svelte';
+  import { session } from '../../api/session.svelte';
+  import { SCRAPE_INTERVAL_MS, queryPanels } from '../../api/telemetry';
+  import { formatMetric, t } from '../../i18n/index.svelte';
+  import type { Panel } from '../../model/panels';
+  import { explorePath } from '../../model/routes';
+  import { type ChartData, distinguishingLabels, valueAt } from '../../model/series';
+  import Section from '../ui/Section.svelte';
+  import Chart from './Chart.svelte';
+  import TelemetryError from './TelemetryError.svelte';
+
   let { panels }: { panels: Panel[] } = $props();
 
   const WINDOW_MS = 30 * 60_000;

@@ -7,6 +7,7 @@
   import { tags } from '@lezer/highlight';
   import { PromQLExtension } from '@prometheus-io/codemirror-promql';
   import { onMount } from 'svelte';
+  import { t } from '../../i18n/index.svelte';
 
   let { value = $bindable(), onrun }: { value: string; onrun: () => void } = $props();
 
@@ -57,5 +58,8 @@
 <div bind:this={host}></div>
 
 <style>
-  div { flex: 1; min-width: 0; }
+  div {
+    flex: 1;
+    min-width: 0;
+  }
 </style>

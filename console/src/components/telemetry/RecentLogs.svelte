@@ -1,5 +1,16 @@
 <!-- The latest log lines that match a filter. -->
 <script lang="ts">
+  import { live } from '../../api/live.svelte';
+  import { Query } from '../../api/request.svelte';
+  import { session } from '../../api/session.svelte';
+  import { type LogFilter, searchLogs } from '../../api/telemetry';
+  import { t } from '../../i18n/index.svelte';
+  import { type LogEntry, toLogEntries } from '../../model/log';
+  import { explorePath } from '../../model/routes';
+  import Loading from '../ui/Loading.svelte';
+  import Section from '../ui/Section.svelte';
+  import LogLines from './LogLines.svelte';
+  import TelemetryError from './TelemetryError.svelte';
 
   let { title, query = '', dc = '', unit = '' }: { title?: string; query?: string; dc?: string; unit?: string } = $props();
 

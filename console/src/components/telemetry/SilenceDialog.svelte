@@ -1,5 +1,12 @@
 <!-- Creates an Alertmanager silence for the alerts with the given labels. -->
 <script lang="ts">
+  import { alerts } from '../../api/alerts.svelte';
+  import { t } from '../../i18n/index.svelte';
+  import type { Labels } from '../../model/prometheus';
+  import { formatValue } from '../../model/resource';
+  import DurationSelect from '../ui/DurationSelect.svelte';
+  import FormDialog from '../ui/FormDialog.svelte';
+
   let { labels, onclose }: { labels: Labels; onclose: () => void } = $props();
 
   let hours = $state(4);

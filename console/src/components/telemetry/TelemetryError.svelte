@@ -1,5 +1,8 @@
 <!-- Explains a failed telemetry query: a client error in detail, anything else as an outage. -->
 <script lang="ts">
+  import type { ErrorDetails } from '../../api/http';
+  import { t } from '../../i18n/index.svelte';
+  import ErrorMessage from '../ui/ErrorMessage.svelte';
 
   let { problem, signal }: { problem: ErrorDetails | null; signal: 'metrics' | 'logs' | 'alerts' } = $props();
 

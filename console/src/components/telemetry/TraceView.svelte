@@ -1,5 +1,7 @@
 <!-- A waterfall of a trace's spans. -->
 <script lang="ts">
+  import { t } from '../../i18n/index.svelte';
+  import type { Span } from '../../model/trace';
 
   let { spans }: { spans: Span[] } = $props();
 

@@ -1,5 +1,9 @@
 <!-- Animates request flows from the gateways to the primaries. The animation pauses while the data is stale. -->
 <script lang="ts">
+  import type { Status } from '../../api/generated';
+  import { live } from '../../api/live.svelte';
+  import { requestFlows } from '../../model/flow';
+  import { type TopologyLayout, crossingPath, ingressPath } from '../../model/topology';
 
   let { status, layout }: { status: Status; layout: TopologyLayout } = $props();
 
@@ -7,7 +11,13 @@
   const EXTRA_WIDTH = 7;
 
   const columns = $derived(new Map(layout.columns.map((column) => [column.dc, column])));
-  const flows = $derived(requestFlows(status, live.traffic, layout.lanes.map(({ unit }) => unit)));
+  const flows = $derived(
+    requestFlows(
+      status,
+      live.traffic,
+      layout.lanes.map(({ unit }) => unit),
+    ),
+  );
   const maxRate = $derived(Math.max(...flows.map(({ rate }) => rate)));
   const units = $derived(
     layout.lanes.flatMap((lane) => {

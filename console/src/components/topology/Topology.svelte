@@ -1,5 +1,12 @@
 <!-- The live topology diagram: data centers as columns, units as lanes, with request and replication flows. -->
 <script lang="ts">
+  import type { Status } from '../../api/generated';
+  import { live } from '../../api/live.svelte';
+  import { t } from '../../i18n/index.svelte';
+  import { formatNumber } from '../../model/format';
+  import { HEADER_HEIGHT, type TopologyColumn, layoutTopology, sparkline } from '../../model/topology';
+  import RequestFlows from './RequestFlows.svelte';
+  import UnitLane from './UnitLane.svelte';
 
   let { status, units }: { status: Status; units: string[] } = $props();
 

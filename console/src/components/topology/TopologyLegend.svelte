@@ -1,5 +1,6 @@
 <!-- The legend of the topology diagram. -->
 <script lang="ts">
+  import { t } from '../../i18n/index.svelte';
 </script>
 
 <ul class="small muted more">

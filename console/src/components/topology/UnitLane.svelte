@@ -1,5 +1,12 @@
 <!-- One unit in the topology: its primary, standbys, replication links and any move. -->
 <script lang="ts">
+  import type { UnitView } from '../../api/generated';
+  import { live } from '../../api/live.svelte';
+  import { t } from '../../i18n/index.svelte';
+  import { formatNumber } from '../../model/format';
+  import { pathTo } from '../../model/routes';
+  import { type Lane, PRIMARY_MARKER, type TopologyLayout, replicationPath } from '../../model/topology';
+  import { failoverRisk, replicaState, replicationMode, unitState, unitTone } from '../../model/unit';
 
   let { view, lane, layout }: { view: UnitView; lane: Lane; layout: TopologyLayout } = $props();
 
@@ -69,7 +76,9 @@
     <a href={pathTo('units', unit)}><text class="name" x="0" y={lane.middle - 3}>{unit}</text></a>
     <text class="caption" x="0" y={lane.middle + 14}>{t().values[phase.name]}</text>
     <text class="risk {risk.name}" x={layout.width} y={lane.middle - 3} text-anchor="end">{t().rpo(risk)}</text>
-    <text class="caption" x={layout.width} y={lane.middle + 14} text-anchor="end">{'to' in risk ? t().topology.candidate(risk.to) : ''}</text>
+    <text class="caption" x={layout.width} y={lane.middle + 14} text-anchor="end">
+      {'to' in risk ? t().topology.candidate(risk.to) : ''}
+    </text>
   {:else}
     <a href={pathTo('units', unit)}><text class="name outlined" x="14" y={lane.y + 20}>{unit}</text></a>
     <text class="risk outlined {risk.name}" x={layout.width - 8} y={lane.y + 20} text-anchor="end">

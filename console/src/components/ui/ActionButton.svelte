@@ -1,6 +1,8 @@
 <!-- A button that runs an action or opens a dialog. Without permission it is disabled and shows the reason. -->
 <script lang="ts">
   import type { Snippet } from 'svelte';
+  import { session } from '../../api/session.svelte';
+  import { t } from '../../i18n/index.svelte';
 
   interface Props {
     label: string;
@@ -28,6 +30,10 @@
   /* A toolbar shows a reason only if all its buttons are disabled; otherwise the tooltips suffice. */
   :global(td) > .reason,
   :global(.reason) ~ .reason,
-  :global(.page-header .toolbar:has(> button:enabled)) > .reason { display: none; }
-  .reason { order: -1; }
+  :global(.page-header .toolbar:has(> button:enabled)) > .reason {
+    display: none;
+  }
+  .reason {
+    order: -1;
+  }
 </style>

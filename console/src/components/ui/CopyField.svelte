@@ -1,5 +1,7 @@
 <!-- A long read-only value with a copy button. -->
 <script lang="ts">
+  import { t } from '../../i18n/index.svelte';
+
   let { label, value }: { label: string; value: string } = $props();
 
   let input: HTMLInputElement;
@@ -8,7 +10,10 @@
   async function copy() {
     // The selection allows manual copying if the clipboard is unavailable.
     input.select();
-    copied = await navigator.clipboard?.writeText(value).then(() => true, () => false);
+    copied = await navigator.clipboard?.writeText(value).then(
+      () => true,
+      () => false,
+    );
   }
 </script>
 

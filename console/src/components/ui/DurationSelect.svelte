@@ -1,5 +1,7 @@
 <!-- Selects a duration in hours. -->
 <script lang="ts">
+  import { t } from '../../i18n/index.svelte';
+
   let { label, hours = $bindable() }: { label: string; hours: number } = $props();
 </script>
 

@@ -1,5 +1,7 @@
 <!-- An API error: a localized title with the server's detail or field errors. -->
 <script lang="ts">
+  import type { ErrorDetails } from '../../api/http';
+  import { t } from '../../i18n/index.svelte';
 
   let { problem }: { problem: ErrorDetails | null } = $props();
 </script>

@@ -1,6 +1,11 @@
 <!-- A dialog that submits a form and shows its error or result. -->
 <script lang="ts">
   import type { Snippet } from 'svelte';
+  import { Mutation } from '../../api/request.svelte';
+  import { t } from '../../i18n/index.svelte';
+  import Dialog from './Dialog.svelte';
+  import ErrorMessage from './ErrorMessage.svelte';
+  import StatusLabel from './StatusLabel.svelte';
 
   interface Props {
     title: string;
@@ -21,8 +26,20 @@
     hasResult?: boolean;
   }
 
-  let { title, submitLabel, disabled, effects, mutation = new Mutation(), onsubmit, onvalidate, onclose, children, buttons, result, hasResult }: Props =
-    $props();
+  let {
+    title,
+    submitLabel,
+    disabled,
+    effects,
+    mutation = new Mutation(),
+    onsubmit,
+    onvalidate,
+    onclose,
+    children,
+    buttons,
+    result,
+    hasResult,
+  }: Props = $props();
 
   let form = $state<HTMLFormElement>();
   let valid = $state(false);
@@ -45,19 +62,23 @@
   {:else}
     <form bind:this={form} onsubmit={submit} oninput={invalidate} onclickcapture={invalidate}>
       {@render children?.()}
-      {#if effects?.length}
-        <div>
-          <h3>{t().operations.effects}</h3>
-          <ol>{#each effects as effect (effect)}<li>{effect}</li>{/each}</ol>
-        </div>
-      {/if}
       <footer>
+        {#if effects?.length}
+          <div>
+            <h3>{t().operations.effects}</h3>
+            <ol>
+              {#each effects as effect (effect)}<li>{effect}</li>{/each}
+            </ol>
+          </div>
+        {/if}
         <ErrorMessage problem={mutation.problem} />
         {#if valid}<p role="status"><StatusLabel tone="ok">{t().resources.valid}</StatusLabel></p>{/if}
         <div class="actions">
           <button type="button" onclick={onclose}>{t().cancel}</button>
           {@render buttons?.()}
-          {#if onvalidate}<button type="button" disabled={mutation.busy || disabled} onclick={validate}>{t().resources.validate}</button>{/if}
+          {#if onvalidate}<button type="button" disabled={mutation.busy || disabled} onclick={validate}>
+              {t().resources.validate}
+            </button>{/if}
           <button class="primary" disabled={mutation.busy || disabled}>{submitLabel ?? title}</button>
         </div>
       </footer>
@@ -66,6 +87,19 @@
 </Dialog>
 
 <style>
-  ol { padding-left: 1.6em; list-style: decimal; }
-  footer { position: sticky; bottom: calc(-1 * var(--s5)); margin-bottom: calc(-1 * var(--s5)); padding: var(--s1) 0 var(--s4); background: var(--surface); }
+  ol {
+    padding-left: 1.6em;
+    list-style: decimal;
+  }
+  /* Keeps the consequences, errors and buttons in view on a long form. */
+  footer {
+    max-height: 60vh;
+    overflow-y: auto;
+    border-top: 1px solid var(--border);
+    position: sticky;
+    bottom: calc(-1 * var(--s5));
+    margin-bottom: calc(-1 * var(--s5));
+    padding: var(--s2) var(--s1) var(--s4);
+    background: var(--surface);
+  }
 </style>

@@ -1,5 +1,6 @@
 <!-- A loading indicator. -->
 <script lang="ts">
+  import { t } from '../../i18n/index.svelte';
 </script>
 
 <p class="empty">{t().loading}</p>

@@ -7,11 +7,19 @@
   {#each items.filter(([, value]) => value != null) as [label, value, href] (label)}
     <div>
       <dt class="small muted">{label}</dt>
-      <dd>{#if href}<a {href}>{value}</a>{:else}{value}{/if}</dd>
+      <dd>
+        {#if href}<a {href}>{value}</a>{:else}{value}{/if}
+      </dd>
     </div>
   {/each}
 </dl>
 
 <style>
-  dl { display: flex; flex-wrap: wrap; gap: var(--s3) var(--s6); margin: var(--s4) 0; overflow-wrap: anywhere; }
+  dl {
+    display: flex;
+    flex-wrap: wrap;
+    gap: var(--s3) var(--s6);
+    margin: var(--s4) 0;
+    overflow-wrap: anywhere;
+  }
 </style>

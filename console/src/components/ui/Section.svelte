@@ -16,7 +16,9 @@
 
 <section>
   <div>
-    <h2>{#if href}<a {href}>{title}</a>{:else}{title}{/if}</h2>
+    <h2>
+      {#if href}<a {href}>{title}</a>{:else}{title}{/if}
+    </h2>
     {@render aside?.()}
   </div>
   {@render children()}

@@ -1,6 +1,7 @@
 <!-- A status text with an icon that conveys its severity by both shape and color. -->
 <script lang="ts">
   import type { Snippet } from 'svelte';
+  import type { Tone } from '../../model/unit';
 
   let { tone, children }: { tone: Tone; children: Snippet } = $props();
 </script>

@@ -1,6 +1,7 @@
 <!-- A horizontally scrollable table. With `key`, it renders only the rows near the viewport. -->
 <script lang="ts" generics="Item">
   import type { Snippet } from 'svelte';
+  import { t } from '../../i18n/index.svelte';
 
   interface Props {
     label: string;
@@ -63,11 +64,15 @@
       {/each}
       {#if remaining > 0}<tr aria-hidden="true" style:height="{remaining * rowHeight}px"></tr>{/if}
     </tbody>
-    <tfoot>{#each footer as item, index (index)}<tr>{@render row(item)}</tr>{/each}</tfoot>
+    <tfoot>
+      {#each footer as item, index (index)}<tr>{@render row(item)}</tr>{/each}
+    </tfoot>
   </table>
   {#if items.length === 0}<p class="empty">{t().empty}</p>{/if}
 </div>
 
 <style>
-  tfoot { font-weight: 600; }
+  tfoot {
+    font-weight: 600;
+  }
 </style>

@@ -6,4 +6,10 @@ import * as operations from './operations';
 import * as resources from './resources';
 import * as telemetry from './telemetry';
 
-export const zh: Messages = { ...common.messages, ...access.messages, ...operations.messages, ...resources.messages, ...telemetry.messages };
+export const zh: Messages = {
+  ...common.messages,
+  ...access.messages,
+  ...operations.messages,
+  ...resources.messages,
+  ...telemetry.messages,
+};

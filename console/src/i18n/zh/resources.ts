@@ -1,4 +1,7 @@
 /** Chinese messages: the overview and the resource pages. */
+import type { Notice } from '../../model/notices';
+import type { Summary } from '../../model/summary';
+import type { FailoverRisk } from '../../model/unit';
 import { duration } from './common';
 
 function headline({ units, notServing, risk }: Summary): string {

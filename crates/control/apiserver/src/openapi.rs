@@ -1,11 +1,12 @@
 //! Builds and serves the OpenAPI 3.1 document from the registered routes and kinds.
 
 use axum::extract::State;
-use axum::http::header;
+use axum::http::{StatusCode, header};
 use axum::response::IntoResponse;
 use bytes::Bytes;
 use dujiang_api::error::PROBLEM_MEDIA_TYPE;
 use dujiang_api::kind::collect_schemas;
+use dujiang_api::operation::UserChange;
 use dujiang_api::resource::Deleted;
 use dujiang_api::{Problem, Registry};
 use serde_json::{Value, json};
@@ -45,6 +46,7 @@ fn add_kinds(components: &mut Value, kinds: &Registry) {
     let mut schemas = Vec::new();
     collect_schemas::<Problem>(&mut schemas);
     collect_schemas::<Deleted>(&mut schemas);
+    collect_schemas::<UserChange>(&mut schemas);
     kinds.iter().for_each(|kind| (kind.schemas)(&mut schemas));
     for (name, schema) in schemas {
         components[name] = json!(schema);
@@ -85,6 +87,9 @@ fn complete_operation(method: &str, path: &str, operation: &mut Value, kinds: &R
     for (status, response) in responses.as_object_mut().into_iter().flatten() {
         if status.starts_with(['4', '5']) {
             response["content"] = content.clone();
+        }
+        if response["description"].is_null() {
+            response["description"] = json!(status.parse().ok().and_then(|code| StatusCode::canonical_reason(&code)));
         }
     }
 }

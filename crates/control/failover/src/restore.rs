@@ -123,7 +123,8 @@ mod tests {
         let operation = |name| dujiang_workflow::request(name, spec.clone(), "test", None, NOW);
         let mut running = operation("move-1");
         running.status.state = OperationState::Running;
-        let spec = json!({"application": "app", "home": "a", "replicas": ["a", "b"], "slots": ["0-9"], "port": 5401});
+        let spec = json!({"application": "app", "home": "a", "replicas": ["a", "b"], "slots": ["0-9"],
+            "port": 5401, "durability": "synchronous"});
         let spec: UnitSpec = serde_json::from_value(spec).unwrap();
         let mut unit = Unit::new("unit-1", spec.clone(), spec.initial_status(NOW));
         (unit.status.phase, unit.status.epoch) = (Phase::Serving, Epoch(7));

@@ -105,7 +105,7 @@ mod tests {
             assert!(reason(&format!("{role}@chengdu-1")).contains("only operator and approver"), "{role}");
         }
         assert!(reason("root@chengdu-1").contains("is not a role"));
-        assert!(reason("operator@").contains("is not a name"));
-        assert!(reason("operator@chengdu-1@guiyang-1").contains("is not a name"));
+        assert!(reason("operator@").contains("is not a valid name"));
+        assert!(reason("operator@chengdu-1@guiyang-1").contains("is not a valid name"));
     }
 }

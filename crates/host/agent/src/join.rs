@@ -58,24 +58,9 @@ pub enum JoinError {
     /// The certificate and the token have different CAs.
     #[error("the certificate was not issued by the token's CA")]
     WrongCa,
-    /// The platform secret cannot be written.
-    #[error("cannot write {}", path.display())]
-    Secret {
-        /// Its file.
-        path: PathBuf,
-        /// The cause.
-        #[source]
-        source: std::io::Error,
-    },
-    /// The certificate directory cannot be created.
-    #[error("cannot create the directory of {}", path.display())]
-    Dir {
-        /// The identity's file.
-        path: PathBuf,
-        /// The cause.
-        #[source]
-        source: std::io::Error,
-    },
+    /// The platform secret or the certificate directory cannot be written.
+    #[error("cannot write {}", .0.display())]
+    Write(PathBuf, #[source] std::io::Error),
 }
 
 /// The path of the agent's certificate bundle within the data directory.
@@ -112,12 +97,12 @@ pub async fn join(
     if issued != agent {
         return Err(JoinError::WrongIdentity(issued));
     }
-    let dir = |source| JoinError::Dir { path: file.to_owned(), source };
+    let dir = |source| JoinError::Write(file.to_owned(), source);
     files::create_private_dir(files::parent(file)).map_err(dir)?;
     // The secret is written first, because a host with a certificate never joins again.
     let secret = data.join("secret");
     files::write_durably(&secret, reply.secret.0.as_bytes(), files::MODE_SECRET)
-        .map_err(|source| JoinError::Secret { path: secret, source })?;
+        .map_err(|source| JoinError::Write(secret, source))?;
     bundle.write(file)?;
     tracing::info!(token = %name, identity = %agent, "joined");
     Ok(())

@@ -15,7 +15,6 @@ use dujiang_api::{Code, Problem};
 use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
 use dujiang_service::http::{Limits, Server, problem_response};
 use dujiang_service::metrics;
-use prometheus_client::encoding::text::encode_registry;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
@@ -126,7 +125,7 @@ async fn promise(State(app): State<App>, Extension(peer): Extension<Peer>, reque
 async fn metrics(State(app): State<App>) -> Response {
     let handles = app.shared.handles();
     let resources = app.resources.borrow().clone();
-    app.shared.metrics.update(&handles, &resources);
+    let mut families = app.shared.metrics.collect(&handles, &resources);
     // Files are read on blocking threads, so that a stalled disk cannot delay promises.
     let certificates = Arc::clone(&app.shared.certificates);
     let certificate_metrics = tokio::task::spawn_blocking(move || certificates.metrics(&resources));
@@ -134,15 +133,11 @@ async fn metrics(State(app): State<App>) -> Response {
     let jwks_metric = tokio::task::spawn_blocking(move || super::jwks::JwksCache::load(&jwks_file).metric());
     let replicas: Vec<_> = handles.values().filter_map(|handle| handle.replica()).collect();
     let replicas: Vec<_> = replicas.iter().map(AsRef::as_ref).collect();
-    let mut families = dujiang_postgres::collect_metrics(&replicas).await;
+    families.extend(dujiang_postgres::collect_metrics(&replicas).await);
     families.extend(jwks_metric.await);
     families.extend(certificate_metrics.await.into_iter().flatten());
-    let mut text = String::new();
-    match encode_registry(&mut text, &app.shared.metrics.registry).and(metrics::encode_text(families)) {
-        Ok(more) => {
-            let text = format!("{text}{more}");
-            ([(header::CONTENT_TYPE, metrics::MEDIA_TYPE)], text).into_response()
-        }
+    match metrics::encode_text(families) {
+        Ok(text) => ([(header::CONTENT_TYPE, metrics::MEDIA_TYPE)], text).into_response(),
         Err(error) => problem_response(&Problem::new(Code::Internal, error.to_string())),
     }
 }

@@ -41,7 +41,7 @@ impl Shared {
             servers: control.per_endpoint().into_iter().map(Endpoint::new).map(Arc::new).collect(),
             promises: client(Role::Agent)?,
             certificates: Arc::new(CertificateManager::new(&options, control.clone())),
-            metrics: Metrics::new(),
+            metrics: Metrics::default(),
             handles: Mutex::default(),
             instances: Mutex::default(),
             versions: BTreeMap::from([("dujiang".to_owned(), env!("CARGO_PKG_VERSION").to_owned())]),

@@ -3,6 +3,8 @@
 use std::io;
 use std::path::PathBuf;
 
+use tokio_postgres::error::SqlState;
+
 /// Why a replica operation failed.
 #[derive(Debug, thiserror::Error)]
 pub enum PostgresError {
@@ -76,6 +78,11 @@ impl PostgresError {
     /// True if a prompt retry may succeed, for example once the upstream is ready.
     pub fn is_transient(&self) -> bool {
         matches!(self, Self::Sql { .. } | Self::Timeout(_) | Self::State(_) | Self::Identity(_))
+    }
+
+    /// The SQLSTATE, if the error came from the server.
+    pub(crate) fn sqlstate(&self) -> Option<&SqlState> {
+        if let Self::Sql { source, .. } = self { source.code() } else { None }
     }
 
     /// The error with its causes, in one line.

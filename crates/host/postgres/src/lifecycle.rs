@@ -20,7 +20,7 @@ use crate::guard::{self, KILL_AFTER_MS, Lease, ShutdownMode};
 use crate::installation::{Installation, excerpt};
 use crate::replica::{GuardedServer, Replica, SealCache};
 use crate::state::State;
-use crate::{sql, wal};
+use crate::wal;
 
 /// Time to wait for a connection or an early exit. Longer recovery continues in the background.
 const START_WATCH: Duration = Duration::from_secs(3);
@@ -203,7 +203,7 @@ impl Replica {
             }
             match self.session().await {
                 Ok(_) => return Ok(()),
-                Err(error) if sql::is_server_error(&error) => tracing::debug!(%error, "starting"),
+                Err(error) if error.sqlstate().is_some() => tracing::debug!(%error, "starting"),
                 Err(_) => {}
             }
             // Each attempt makes the starting server fork.

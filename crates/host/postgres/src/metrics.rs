@@ -8,7 +8,7 @@ use tokio::time::timeout;
 
 use crate::error::PostgresError;
 use crate::replica::{MetricsSession, Replica, Sample};
-use crate::sql::{Session, field, is_server_error};
+use crate::sql::{Session, field};
 
 /// Time for all queries on one database.
 const SCRAPE_TIMEOUT: Duration = Duration::from_secs(3);
@@ -229,7 +229,7 @@ async fn run_queries(
     for query in queries {
         let rows = match session.rows("read metrics", query.sql).await {
             // `pg_stat_statements` may not be installed.
-            Err(error) if query.sql == STATEMENTS && is_server_error(&error) => Vec::new(),
+            Err(error) if query.sql == STATEMENTS && error.sqlstate().is_some() => Vec::new(),
             rows => rows?,
         };
         for row in rows {

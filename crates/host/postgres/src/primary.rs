@@ -5,6 +5,7 @@ use std::time::Duration;
 use dujiang_api::unit::SyncSet;
 use dujiang_api::{Epoch, Lsn};
 use tokio::time::{Instant, sleep, timeout};
+use tokio_postgres::error::SqlState;
 
 use crate::catalog::{allow_set_sql, retire_other_sets_sql};
 use crate::config::sync_names;
@@ -12,13 +13,14 @@ use crate::error::{PostgresError, file_error};
 use crate::lifecycle::POLL;
 use crate::observe::standbys;
 use crate::replica::{RELOAD, Replica};
-use crate::sql::{Session, field, flag, is_auth_failure, is_hba_rejection};
+use crate::sql::{Session, field, flag};
 use crate::state::State;
 use crate::wal;
 
 /// Short, because it adds to every failover.
 const PROMOTE_POLL: Duration = Duration::from_millis(5);
 const SETTING_POLL: Duration = Duration::from_millis(2);
+const NO_HBA_ENTRY: SqlState = SqlState::INVALID_AUTHORIZATION_SPECIFICATION;
 /// Includes replay of the remaining WAL. Shorter than the controller's deadline.
 const PROMOTE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a setting may take to reach every process.
@@ -225,8 +227,10 @@ impl Replica {
             // rule is active.
             match Session::connect(&self.tls, self.settings.address, app, &password, app).await {
                 Ok(_) => return Ok(()),
-                Err(error) if is_auth_failure(&error) => return Ok(()),
-                Err(error) if is_hba_rejection(&error) && Instant::now() < deadline => sleep(POLL).await,
+                Err(error) if error.sqlstate() == Some(&SqlState::INVALID_PASSWORD) => return Ok(()),
+                Err(error) if error.sqlstate() == Some(&NO_HBA_ENTRY) && Instant::now() < deadline => {
+                    sleep(POLL).await
+                }
                 Err(error) => return Err(error),
             }
         }

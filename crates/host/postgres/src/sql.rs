@@ -10,7 +10,6 @@ use std::time::Duration;
 use dujiang_pki::postgres::Tls;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
-use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
 use crate::error::{PostgresError, file_error};
@@ -188,30 +187,4 @@ pub(crate) fn literal(text: &str) -> String {
 /// Quotes an SQL identifier.
 pub(crate) fn identifier(name: &str) -> String {
     format!("\"{}\"", name.replace('"', "\"\""))
-}
-
-/// True if `pg_hba.conf` has no entry for the connection.
-pub(crate) fn is_hba_rejection(error: &PostgresError) -> bool {
-    matches!(error, PostgresError::Sql { source, .. }
-        if source.code() == Some(&SqlState::INVALID_AUTHORIZATION_SPECIFICATION))
-}
-
-/// True if the password or certificate was rejected, which implies a matching `pg_hba.conf` entry.
-pub(crate) fn is_auth_failure(error: &PostgresError) -> bool {
-    matches!(error, PostgresError::Sql { source, .. } if source.code() == Some(&SqlState::INVALID_PASSWORD))
-}
-
-/// True for SQLSTATE `object_in_use`.
-pub(crate) fn is_in_use(error: &PostgresError) -> bool {
-    matches!(error, PostgresError::Sql { source, .. } if source.code() == Some(&SqlState::OBJECT_IN_USE))
-}
-
-/// True if the fence rejected the epoch.
-pub(crate) fn is_stale_epoch(error: &PostgresError) -> bool {
-    matches!(error, PostgresError::Sql { source, .. } if source.code().is_some_and(|code| code.code() == "DJ001"))
-}
-
-/// True if the error came from the server, including "starting up".
-pub(crate) fn is_server_error(error: &PostgresError) -> bool {
-    matches!(error, PostgresError::Sql { source, .. } if source.code().is_some())
 }

@@ -10,13 +10,14 @@ use dujiang_unit::agent::Process;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::time::{Instant, sleep};
+use tokio_postgres::error::SqlState;
 
 use crate::config::slot_name;
 use crate::error::{PostgresError, file_error};
 use crate::lifecycle::POLL;
 use crate::replica::{RELOAD, Replica};
 use crate::settings::ROLE_REPLICATION;
-use crate::sql::{Session, field, flag, is_in_use, literal};
+use crate::sql::{Session, field, flag, literal};
 use crate::state::Upstream;
 use crate::wal::{self, History};
 
@@ -242,7 +243,7 @@ async fn drop_old_slots(session: &Session) -> Result<(), PostgresError> {
     for name in rows.iter().filter_map(|row| field::<String>(row, 0)) {
         let drop = format!("SELECT pg_drop_replication_slot({})", literal(&name));
         match session.rows("drop an old slot", &drop).await {
-            Err(error) if is_in_use(&error) => {
+            Err(error) if error.sqlstate() == Some(&SqlState::OBJECT_IN_USE) => {
                 tracing::info!(slot = name, "an old replication slot is still active");
             }
             dropped => {

@@ -20,7 +20,6 @@ use crate::lifecycle::POLL;
 use crate::replica::Replica;
 use crate::settings::{ListenMode, Settings, Tuning};
 use crate::shared_memory;
-use crate::sql::is_stale_epoch;
 use crate::state::Upstream;
 
 /// Rate limit that leaves the standby's disk free for synchronous replication.
@@ -174,7 +173,7 @@ impl Replica {
         session.rows("enter under the new epoch", &format!("SELECT dujiang.enter({epoch})")).await?;
         let before = epoch.0.saturating_sub(1);
         match session.rows("enter under the old epoch", &format!("SELECT dujiang.enter({before})")).await {
-            Err(error) if is_stale_epoch(&error) => Ok(()),
+            Err(error) if error.sqlstate().is_some_and(|state| state.code() == "DJ001") => Ok(()),
             Err(error) => Err(error),
             Ok(_) => Err(PostgresError::State("the fence accepted the old epoch".to_owned())),
         }

@@ -96,7 +96,7 @@ pub(crate) async fn follow(
         for event in status.events.iter().skip(printed).filter(|_| options.output == Format::Table) {
             progress.clear();
             let offset = event.at.duration_since(status.events[0].at).as_millis();
-            let label = Paint::stdout().cyan(format_args!("{:<10}", event.name));
+            let label = Paint::stdout().cyan(format_args!("{}:", event.name));
             output::line(format_args!("{offset:>6} ms  {label} {}", event.reason))?;
         }
         printed = status.events.len();

@@ -1,6 +1,6 @@
 //! Enforces the dependency rules between crates that `ARCHITECTURE.md` describes.
 
-use crate::workspace::{dependencies, reachable};
+use crate::workspace::{dependencies, metadata, reachable};
 
 /// Each layer and the other layers that it may depend on. No layer depends on `tests`, and the control plane and
 /// the hosts communicate only over the network.
@@ -83,5 +83,16 @@ fn control_plane_does_not_access_unit_databases() {
     for (name, dependencies) in dependencies().iter().filter(|(name, _)| name.starts_with("crates/control/"))
     {
         assert!(!dependencies.contains("tokio-postgres"), "{name}");
+    }
+}
+
+#[test]
+fn only_dev_dependencies_enable_test_fixtures() {
+    for package in metadata(&["--no-deps"])["packages"].as_array().unwrap() {
+        let dependencies = package["dependencies"].as_array().unwrap().iter();
+        let enabled = dependencies.filter(|entry| entry["kind"] != "dev").map(|entry| &entry["features"]);
+        for features in enabled.chain([&package["features"]["default"]]) {
+            assert!(!features.to_string().contains("testing"), "{} enables {features}", package["name"]);
+        }
     }
 }

@@ -44,8 +44,8 @@ struct Audit {
 
 impl Audit {
     fn of(extract: AuditExtract) -> Self {
-        let AuditExtract { input, skipped: left_out, .. } = extract;
-        Self { closed_through: input.closed_through, skipped: left_out, report: audit(&input) }
+        let AuditExtract { input, skipped, .. } = extract;
+        Self { closed_through: input.closed_through, skipped, report: audit(&input) }
     }
 
     fn print(&self, unit: &str) -> std::io::Result<()> {

@@ -248,7 +248,7 @@ async fn exactly_once_despite_terminated_sessions() {
         for _ in 0..30 {
             // Terminate sessions in any phase: read, write or commit.
             let sql = "SELECT count(pg_terminate_backend(pid)) FROM pg_stat_activity
-                WHERE usename = 'bank' AND state <> 'idle' AND query NOT ILIKE '%advisory_lock%'";
+                WHERE usename = 'app' AND state <> 'idle' AND query NOT ILIKE '%advisory_lock%'";
             admin.query(sql, &[]).await.unwrap();
             tokio::task::yield_now().await;
         }
@@ -293,7 +293,7 @@ async fn batch_responses_wait_for_durability() {
         let (caller, path) = (caller.clone(), path(from));
         async move { caller.call("POST", &path, Some(key), Some(body)).await }
     });
-    let waiting = "SELECT FROM pg_stat_activity WHERE usename = 'bank' AND wait_event = 'SyncRep' LIMIT 1";
+    let waiting = "SELECT FROM pg_stat_activity WHERE usename = 'app' AND wait_event = 'SyncRep' LIMIT 1";
     let mut sent = std::pin::pin!(futures_util::future::select_all(sent.into_iter().map(Box::pin)));
     tokio::select! {
         response = &mut sent => panic!("acknowledged while no standby holds it: {:?}", response.0),

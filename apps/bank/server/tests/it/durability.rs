@@ -5,7 +5,7 @@ use serde_json::json;
 use crate::support::{ApiResponse, World, amount, fresh_key, invariants, wait_for};
 
 /// Backends of the bank that wait for the sync set.
-const WAITING: &str = "SELECT pid FROM pg_stat_activity WHERE usename = 'bank' AND wait_event = 'SyncRep'";
+const WAITING: &str = "SELECT pid FROM pg_stat_activity WHERE usename = 'app' AND wait_event = 'SyncRep'";
 
 /// Interrupts the synchronous replication wait and returns the client's response.
 async fn interrupt_commit(world: &World, key: &str, from: &str, to: &str, how: &str) -> ApiResponse {

@@ -60,14 +60,14 @@ async fn rejects_non_durable_session() {
     let world = World::new(1).await;
     let a = world.account(0, 100, 0).await;
     let admin = world.units[0].postgres.admin().await;
-    admin.batch_execute("ALTER ROLE bank SET synchronous_commit = local").await.unwrap();
-    let ended = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'bank'";
+    admin.batch_execute("ALTER ROLE app SET synchronous_commit = local").await.unwrap();
+    let ended = "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app'";
     admin.batch_execute(ended).await.unwrap();
     let body = json!({"amount": amount(1)});
     let path = format!("/v1/accounts/{a}/deposits");
     let rejected = world.post_once(&path, &fresh_key(), body.clone()).await;
     assert_eq!(rejected.brief(), (500, "internal"));
-    admin.batch_execute("ALTER ROLE bank RESET synchronous_commit").await.unwrap();
+    admin.batch_execute("ALTER ROLE app RESET synchronous_commit").await.unwrap();
     admin.batch_execute(ended).await.unwrap();
     assert_eq!(world.post(&path, &fresh_key(), body).await.status, 201);
 }
@@ -87,7 +87,7 @@ async fn pool_recovers_immediately() {
     // Terminated sessions are replaced transparently.
     let admin = world.units[0].postgres.admin().await;
     admin
-        .batch_execute("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'bank'")
+        .batch_execute("SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app'")
         .await
         .unwrap();
     let next = world.transfer_once(&fresh_key(), &a, &b, 1).await;
@@ -167,7 +167,7 @@ async fn retries_deadlocks_and_bounds_lock_waits() {
     let transfer = world.transfer_once(&key, &a, &b, 1);
     let cross = async {
         let sql = "SELECT FROM pg_locks WHERE NOT granted AND pid IN
-            (SELECT pid FROM pg_stat_activity WHERE usename = 'bank')";
+            (SELECT pid FROM pg_stat_activity WHERE usename = 'app')";
         let watcher = world.units[0].postgres.admin().await;
         wait_for("the transfer waits", || async {
             (!watcher.query(sql, &[]).await.unwrap().is_empty()).then_some(())

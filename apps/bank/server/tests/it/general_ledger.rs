@@ -127,7 +127,7 @@ async fn ring_transfers(world: &World, accounts: &[String]) {
 /// Returns the trial balance after checking it against one computed without aggregates or cached GL keys.
 async fn verified_trial(world: &World, admin: &Client) -> Value {
     let aggregated = trial(world, "unit-1", "").await;
-    let aggregated: i64 =
+    let watermark: i64 =
         admin.query_one("SELECT aggregated_through FROM business_day", &[]).await.unwrap().get(0);
     let without = "BEGIN; UPDATE business_day SET aggregated_through = 0;
         CREATE TEMP TABLE saved AS TABLE gl_aggregates; DELETE FROM gl_aggregates;
@@ -135,7 +135,7 @@ async fn verified_trial(world: &World, admin: &Client) -> Value {
     admin.batch_execute(without).await.unwrap();
     assert_eq!(aggregated, trial(world, "unit-1", "").await);
     let with = format!(
-        "BEGIN; UPDATE business_day SET aggregated_through = {aggregated};
+        "BEGIN; UPDATE business_day SET aggregated_through = {watermark};
         INSERT INTO gl_aggregates TABLE saved; DROP TABLE saved; COMMIT"
     );
     admin.batch_execute(&with).await.unwrap();

@@ -451,7 +451,7 @@ async fn journal_verify_detects_tampering() {
     };
     assert!(offline(exported.clone()).await.unwrap().contains(&checkpoint));
     let error =
-        offline(exported.replacen("\"who\":\"0001/li\"", "\"who\":\"0001/wu\"", 1)).await.unwrap_err();
+        offline(exported.replacen("\"actor\":\"0001/li\"", "\"actor\":\"0001/wu\"", 1)).await.unwrap_err();
     assert!(error.contains("was changed"), "{error}");
 
     assert!(

@@ -198,8 +198,7 @@ async fn sends_only_after_durable_commit() {
     .await;
     world.units[0].postgres.stop_standby();
     let admin = world.units[0].postgres.admin().await;
-    let waiting =
-        "SELECT pid FROM pg_stat_activity WHERE usename = 'bank' AND wait_event = 'SyncRep' LIMIT 1";
+    let waiting = "SELECT pid FROM pg_stat_activity WHERE usename = 'app' AND wait_event = 'SyncRep' LIMIT 1";
     let cut = async {
         let pid: i32 = wait_for("the commit waits", || async {
             admin.query_opt(waiting, &[]).await.unwrap().map(|row| row.get(0))

@@ -7,8 +7,10 @@ use dujiang_pki::{JoinToken, SigningRequest};
 use tokio::process::Command;
 
 use crate::browser::{PASSWORD, create_user, signed_in};
+use crate::custom_kind::QueueSpec;
 use crate::join::join;
 use crate::server::TestServer;
+use crate::workflows::Reserve;
 
 /// Runs a browser script and returns its output. The screenshot directory is appended to `args`.
 async fn run_script(script: &str, args: &[&str]) -> String {
@@ -28,7 +30,7 @@ async fn manages_users_with_approval() {
     let mut server = TestServer::with_platform().await;
     let console = server.open_console().await;
     let secret = create_user(&server, "admin", &["administrator"]).await;
-    run_script("people", &[&format!("http://{console}"), "admin", &secret]).await;
+    run_script("users", &[&format!("http://{console}"), "admin", &secret]).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -38,7 +40,7 @@ async fn adds_data_center_and_unit() {
     create_user(&server, "wang", &["member"]).await;
     signed_in(&server, console, "admin", &["administrator"]).await;
     signed_in(&server, console, "li", &["approver"]).await;
-    let command = run_script("growth", &[&format!("http://{console}"), PASSWORD]).await;
+    let command = run_script("resources", &[&format!("http://{console}"), PASSWORD]).await;
     let (_, join_command) = command.split_once(" && ").unwrap();
     let control = server.url("");
     assert_eq!(
@@ -48,4 +50,19 @@ async fn adds_data_center_and_unit() {
     // The key generated in the browser makes a valid join token.
     let token = JoinToken::from_line(command.split('\'').nth(1).unwrap()).unwrap();
     assert_eq!(join(&server, &token, &SigningRequest::new().unwrap()).await.unwrap().status(), 200);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn supports_custom_kind_and_workflow() {
+    let mut server = TestServer::with_platform().await;
+    server.extend = |extensions| {
+        extensions.kinds.register::<QueueSpec>();
+        extensions.workflows.register::<Reserve>();
+    };
+    server.kill();
+    server.restart().await;
+    let console = server.open_console().await;
+    signed_in(&server, console, "wang", &["member"]).await;
+    signed_in(&server, console, "admin", &["administrator", "operator"]).await;
+    run_script("discovery", &[&format!("http://{console}"), PASSWORD]).await;
 }

@@ -18,7 +18,7 @@ use crate::sse::Reader;
 /// A message queue.
 #[derive(Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(deny_unknown_fields)]
-struct QueueSpec {
+pub(crate) struct QueueSpec {
     consumer: Option<AppId>,
     partitions: u16,
     workers: Option<u16>,

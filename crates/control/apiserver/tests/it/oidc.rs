@@ -29,7 +29,7 @@ struct Provider {
 impl Provider {
     async fn start(console: &str) -> Self {
         let mut process = Command::new("node");
-        process.args(["browser/provider.mjs", console, SECRET]).current_dir(console_dir());
+        process.args(["browser/support/oidc-provider.mjs", console, SECRET]).current_dir(console_dir());
         let mut process =
             process.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
         let input = process.stdin.take().unwrap();
@@ -43,7 +43,7 @@ impl Provider {
 async fn login(console: &str, name: &str) -> Output {
     let screenshots = Path::new(env!("CARGO_TARGET_TMPDIR")).join("../console");
     let mut browser = Command::new("node");
-    browser.args(["browser/sign-in.mjs", console, name]).arg(screenshots).current_dir(console_dir());
+    browser.args(["browser/oidc.mjs", console, name]).arg(screenshots).current_dir(console_dir());
     browser.kill_on_drop(true).output().await.unwrap()
 }
 

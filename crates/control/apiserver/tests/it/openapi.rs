@@ -102,7 +102,9 @@ async fn document_is_self_contained() {
     for (path, item) in document["paths"].as_object().unwrap() {
         let names: Vec<&str> = path.split(['{', '}']).skip(1).step_by(2).collect();
         for (method, operation) in item.as_object().unwrap() {
-            assert!(!operation["responses"].as_object().unwrap().is_empty(), "{method} {path}");
+            let responses = operation["responses"].as_object().unwrap();
+            assert!(responses.keys().any(|status| status.starts_with('2')), "{method} {path}");
+            assert!(responses.values().all(|response| response["description"].is_string()), "{method} {path}");
             for name in &names {
                 let parameters = operation["parameters"].as_array().unwrap();
                 let is = |p: &&Value| p["in"] == "path" && p["name"] == **name && p["required"] == true;

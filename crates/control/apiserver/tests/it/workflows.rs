@@ -181,7 +181,7 @@ async fn dry_run_changes_nothing() {
 
 /// A workflow defined outside the server: writes a key, then waits until it is cancelled.
 #[derive(serde::Serialize, serde::Deserialize, utoipa::ToSchema)]
-struct Reserve {
+pub(crate) struct Reserve {
     key: String,
 }
 

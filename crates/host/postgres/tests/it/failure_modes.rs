@@ -199,9 +199,9 @@ impl Disk {
         let (image, at) = (dir.join("disk"), dir.join("a"));
         fs::create_dir_all(&at).unwrap();
         fs::File::create(&image).unwrap().set_len(256 << 20).unwrap();
-        let staging = run(Command::new("mkfs.ext4").arg("-q").arg(&image))
+        let mounted = run(Command::new("mkfs.ext4").arg("-q").arg(&image))
             && run(Command::new("mount").args(["-o", "loop"]).arg(&image).arg(&at));
-        staging.then_some(Self { at })
+        mounted.then_some(Self { at })
     }
 
     fn freeze(&self) {

@@ -170,7 +170,7 @@ mod tests {
         let names: Vec<_> = ordered.iter().map(|(depth, span)| (*depth, span.name.as_str())).collect();
         assert_eq!(names, [(0, "gateway"), (1, "request"), (2, "queue"), (2, "commit"), (2, "message")]);
         let text = render(&ordered, Paint::none());
-        assert!(text.contains("0.60 ms  0.30 ms     ━ "), "{text}");
+        assert!(text.contains("0.60 ms  0.30 ms      ━ "), "{text}");
         assert!(text.contains("chengdu-1/shop      commit"), "{text}");
     }
 

@@ -17,7 +17,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  dujiang wait units --for condition=Ready
+  dujiang wait units --for condition=FullyReplicated
   dujiang wait unit unit-1 --for status.home=chengdu-2 --timeout 30s
   dujiang wait application shop --for delete")]
 pub struct Args {

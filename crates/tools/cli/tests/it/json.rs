@@ -234,3 +234,12 @@ async fn user_changes_send_if_match() {
         assert!(requests[1].contains("\r\nif-match: \"7\"\r\n"), "{requests:?}");
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn report_includes_cache_age() {
+    let report = json!({"status": "ok", "summary": "balanced", "notes": [], "tables": []});
+    let args = ["report", "shop", "totals", "-p", "day=2026-12-18", "-o", "json"];
+    let (request, text) = run_single(&args, json_response("200 OK\r\nage: 90", &report)).await;
+    assert_eq!(request, "GET /v1/applications/shop/reports/totals?day=2026-12-18 HTTP/1.1");
+    assert_eq!((&value(&text)["status"], &value(&text)["age_s"]), (&json!("ok"), &json!(90)));
+}

@@ -1,4 +1,4 @@
-//! Tests the web console in a real browser (`console/browser/walk.mjs`) against a complete platform.
+//! Tests the web console in a real browser (`console/browser/platform.mjs`) against a complete platform.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -65,10 +65,10 @@ fn is_complete(spans: &[Value]) -> bool {
 /// Performs a host-side action that the browser script requests.
 async fn perform(request: &str, cluster: &Cluster, load: &mut Option<Load<Request>>) {
     let (kind, dc, signal) = match request {
-        "please freeze" => (Kind::Control, None, Signal::SIGSTOP),
-        "please thaw" => (Kind::Control, None, Signal::SIGCONT),
-        "please kill an instance" => (Kind::Application, Some("chengdu-2"), Signal::SIGKILL),
-        "please end the load" => {
+        "suspend-control-plane" => (Kind::Control, None, Signal::SIGSTOP),
+        "resume-control-plane" => (Kind::Control, None, Signal::SIGCONT),
+        "kill-instance" => (Kind::Application, Some("chengdu-2"), Signal::SIGKILL),
+        "stop-load" => {
             load.take().unwrap().stop().await.unwrap();
             let verification = cluster.verify().await.unwrap();
             assert!(verification.is_clean(), "{verification:?}");
@@ -102,7 +102,7 @@ async fn browser_walkthrough() {
     // Screenshots go to the target directory for manual review.
     let screenshots = Path::new(env!("CARGO_TARGET_TMPDIR")).join("../console");
     let mut walk = Command::new("node");
-    walk.arg("browser/walk.mjs").args(&login).arg(&screenshots).arg(&gateway).current_dir(&console);
+    walk.arg("browser/platform.mjs").args(&login).arg(&screenshots).arg(&gateway).current_dir(&console);
     walk.env("NODE_EXTRA_CA_CERTS", dujiang_pki::ca_file(cluster.data()));
     walk.env("BANK_TOKEN", cluster.environment().unwrap().credentials.token());
     let mut walk = walk.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();

@@ -1,4 +1,4 @@
-//! Integration tests of `dujiang-bank-controls`.
+//! Integration tests of the `controls` module.
 
 mod limits;
 mod tampering;

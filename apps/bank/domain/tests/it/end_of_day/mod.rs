@@ -1,4 +1,4 @@
-//! Integration tests of `dujiang-bank-end-of-day`.
+//! Integration tests of the `end_of_day` module.
 
 mod day;
 mod deposits;

@@ -1,4 +1,4 @@
-//! Integration tests of `dujiang-bank-messages`.
+//! Integration tests of the `messages` module.
 
 mod round_trips;
 mod validation;

@@ -1,4 +1,4 @@
-//! Integration tests of `dujiang-bank-parties`.
+//! Integration tests of the `parties` module.
 
 mod relations;
 mod states;

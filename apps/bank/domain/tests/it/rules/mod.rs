@@ -1,4 +1,4 @@
-//! Integration tests of `dujiang-bank-rules`.
+//! Integration tests of the `rules` module.
 
 mod china;
 mod floating;

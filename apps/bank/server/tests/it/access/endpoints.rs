@@ -271,7 +271,7 @@ fn hostile_requests(fixture: &Fixture, endpoint: &Endpoint) -> Vec<(String, Valu
     }
     let inputs = endpoint.input.as_str().map_or_else(|| mutations(&endpoint.input), xml_mutations);
     let mut requests: Vec<_> = inputs.into_iter().map(|input| (route.to_owned(), input)).collect();
-    for parameter in operation["parameters"].as_array().unwrap() {
+    for parameter in operation["parameters"].as_array().into_iter().flatten() {
         let name = parameter["name"].as_str().unwrap();
         if parameter["in"] == "path" {
             for text in ["%00", "99999999999999999999", "-009999-01-01", "9999-12-31"] {

@@ -335,7 +335,7 @@ async fn unpaid_credit_interest_blocks_closure() {
         until_open(&world, &admin, day).await;
         let rejected = close().await;
         assert_eq!(rejected.brief(), (409, "operation.rejected"), "{why}: {rejected:?}");
-        assert!(rejected.text("detail").contains("a loan is collected from it"), "{rejected:?}");
+        assert!(rejected.text("detail").contains("a loan is repaid from this account"), "{rejected:?}");
     }
     // 16.7 fen: a day of 1,000 yuan at 6 %.
     assert_eq!(post(&credit, "repayments", money(17)).await.status, 201);

@@ -60,7 +60,7 @@ impl Bank {
 
     /// Adds a remote unit, identified by one of its slots, to the units file.
     pub(crate) fn add_remote_unit(&self, unit: &str, slot: u16) {
-        self.set("elsewhere", serde_json::json!([{"unit": unit, "application": DATABASE, "slot": slot}]));
+        self.set("remote_units", serde_json::json!([{"unit": unit, "application": DATABASE, "slot": slot}]));
     }
 
     /// Replaces one field of the units file.

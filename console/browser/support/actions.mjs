@@ -1,20 +1,21 @@
-/** What everybody does at the console: come, go, and let others in. */
-export function desk(page) {
+/** Common locators and user actions. */
+export function actions(page) {
   const button = (name) => page.getByRole('button', { name, exact: true });
   const heading = (name) => page.getByRole('heading', { name });
-  const go = (name) => page.getByRole('navigation').getByRole('link', { name, exact: true }).click();
-  const own = (user) => `a password only ${[...user].reverse().join('')} knows`;
+  const link = (name) => page.getByRole('link', { name, exact: true });
+  const navigate = (name) => page.getByRole('navigation').getByRole('link', { name, exact: true }).click();
+  const passwordOf = (user) => `a password only ${[...user].reverse().join('')} knows`;
 
   async function signIn(user, password) {
-    await page.getByLabel('Name').fill(user);
+    await page.getByLabel('Username').fill(user);
     await page.getByLabel('Password').fill(password);
     await button('Sign in').click();
   }
 
   async function setPassword(user) {
     await heading('Set a password').waitFor();
-    await page.getByLabel('New password').fill(own(user));
-    await page.getByLabel('The same again').fill(own(user));
+    await page.getByLabel('New password').fill(passwordOf(user));
+    await page.getByLabel('Confirm password').fill(passwordOf(user));
     await button('Set password').click();
     await page.getByRole('navigation').waitFor();
   }
@@ -25,10 +26,10 @@ export function desk(page) {
     await heading('Sign in').waitFor();
   }
 
-  /** Adds somebody; gives their one-time password, or the half of it that who asks is told. */
-  async function addUser(name, role) {
-    await button('Add a user').click();
-    await page.getByLabel('Name', { exact: true }).fill(name);
+  /** Returns the new user's one-time password, or the requester's share of it. */
+  async function createUser(name, role) {
+    await button('Create user…').click();
+    await page.getByLabel('Username', { exact: true }).fill(name);
     await page.getByRole('checkbox', { name: new RegExp(`^${role}`) }).check();
     await button('Save').click();
     const password = await page.getByRole('dialog').locator('code').textContent();
@@ -36,5 +37,5 @@ export function desk(page) {
     return password;
   }
 
-  return { button, heading, go, own, signIn, setPassword, signOut, addUser };
+  return { button, link, heading, navigate, passwordOf, signIn, setPassword, signOut, createUser };
 }

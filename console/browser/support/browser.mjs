@@ -1,0 +1,91 @@
+/** Launches Chromium, takes screenshots, and checks pages for errors, overflow and accessibility violations. */
+import assert from 'node:assert/strict';
+import { mkdir, readFile, rm } from 'node:fs/promises';
+import { createRequire } from 'node:module';
+import { join } from 'node:path';
+import { chromium } from 'playwright-core';
+
+/** Generous, because tests may share the CPU with a whole platform. */
+const TIMEOUT_MS = 60_000;
+
+const FAILURE_SCREENSHOT = 'failure.png';
+
+/** Disables Chromium's own network traffic. */
+const CHROMIUM_FLAGS = [
+  '--disable-background-networking',
+  '--disable-component-update',
+  '--disable-sync',
+  '--disable-quic',
+  '--no-first-run',
+];
+
+const VIEWS = {
+  light: { colorScheme: 'light', width: 1280, height: 800 },
+  dark: { colorScheme: 'dark', width: 1280, height: 800 },
+  phone: { colorScheme: 'light', width: 390, height: 844 },
+};
+
+const axe = await readFile(createRequire(import.meta.url).resolve('axe-core/axe.min.js'), 'utf8');
+
+export async function launch(url, dir) {
+  await mkdir(dir, { recursive: true });
+  await rm(join(dir, FAILURE_SCREENSHOT), { force: true });
+  const browser = await chromium.launch({ executablePath: process.env.CHROMIUM ?? '/usr/bin/chromium', args: CHROMIUM_FLAGS });
+  const context = await browser.newContext({ baseURL: url, locale: 'en-GB', reducedMotion: 'reduce' });
+  context.setDefaultTimeout(TIMEOUT_MS);
+  const page = await context.newPage();
+  /** Failed requests are excluded, because the tests provoke them. */
+  const problems = [];
+  page.on('pageerror', (error) => problems.push(String(error)));
+  page.on('console', (message) => {
+    if (message.type() === 'error' && !message.text().startsWith('Failed to load resource')) problems.push(message.text());
+  });
+  page.on('request', (request) => {
+    if (!/^(data|blob):/.test(request.url()) && !request.url().startsWith(url)) problems.push(`external request to ${request.url()}`);
+  });
+  const screenshotFailure = () => page.screenshot({ path: join(dir, FAILURE_SCREENSHOT), fullPage: true });
+
+  /** Runs named steps in order and closes the browser. */
+  async function runSteps(steps) {
+    try {
+      for (const [name, step] of Object.entries(steps)) {
+        console.error(name);
+        await step();
+      }
+      assert.deepEqual(problems, []);
+    } catch (error) {
+      await screenshotFailure().catch(() => {});
+      console.error(problems);
+      throw error;
+    } finally {
+      await browser.close();
+    }
+  }
+
+  return { browser, page, problems, checkPage: (name) => checkPage(page, dir, name, problems), screenshotFailure, runSteps };
+}
+
+/** The elements that overflow horizontally. */
+const overflowing = (selector) =>
+  [...document.querySelectorAll(selector)]
+    .filter((element) => element.scrollWidth > element.clientWidth + 1)
+    .map((element) => element.ariaLabel ?? element.localName);
+
+/** Checks the current page in each theme and viewport. */
+async function checkPage(page, dir, name, problems) {
+  for (const [view, { colorScheme, width, height }] of Object.entries(VIEWS)) {
+    await page.emulateMedia({ colorScheme });
+    await page.setViewportSize({ width, height });
+    await page.screenshot({ path: join(dir, `${name}-${view}.png`), fullPage: true });
+    // On a phone, tables may scroll, except on the overview.
+    const selector = view === 'phone' && new URL(page.url()).pathname !== '/' ? 'html' : 'html, .scroll';
+    for (const wide of await page.evaluate(overflowing, selector)) problems.push(`${name} (${view}) is too wide: ${wide}`);
+    const violations = await page.evaluate(`${axe}; axe.run({ resultTypes: ['violations'] }).then((all) => all.violations)`);
+    for (const { id, impact, nodes } of violations) {
+      if (impact !== 'serious' && impact !== 'critical') continue;
+      problems.push(`${name} (${view}) ${id}: ${nodes.map((node) => node.html).join(' ')}`);
+    }
+  }
+  await page.emulateMedia({ colorScheme: 'light' });
+  await page.setViewportSize(VIEWS.light);
+}
