@@ -65,7 +65,7 @@ impl Listener for TlsListener {
             let mut connection = tcp.await?;
             match mode {
                 Mode::Public(acceptor) => {
-                    connection.stream = Box::new(acceptor.accept(connection.stream).await?)
+                    connection.stream = Box::new(acceptor.accept(connection.stream).await?);
                 }
                 Mode::Mutual(acceptor) => {
                     let (stream, peer) = acceptor.accept(connection.stream).await?;

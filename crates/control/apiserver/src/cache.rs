@@ -91,7 +91,7 @@ impl ResourceCache {
                 }
             }
             None if key == RESTORE_KEY => {
-                self.restored = entry.map(codec::decode).transpose()?.map(|stored| stored.value)
+                self.restored = entry.map(codec::decode).transpose()?.map(|stored| stored.value);
             }
             _ => {}
         }

@@ -147,7 +147,7 @@ async fn run_audited(
         Ok(_) => {}
         // A full store accepts no audit entry until it is compacted.
         Err(error) if action == Action::StoreCompact => {
-            tracing::warn!(error = chain(&error), "compacting without an audit entry")
+            tracing::warn!(error = chain(&error), "compacting without an audit entry");
         }
         Err(error) => return Err(ApiError::of_write(&error)),
     }

@@ -89,7 +89,8 @@ fn complete_operation(method: &str, path: &str, operation: &mut Value, kinds: &R
             response["content"] = content.clone();
         }
         if response["description"].is_null() {
-            response["description"] = json!(status.parse().ok().and_then(|code| StatusCode::canonical_reason(&code)));
+            response["description"] =
+                json!(status.parse().ok().and_then(|code| StatusCode::canonical_reason(&code)));
         }
     }
 }

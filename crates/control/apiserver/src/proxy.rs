@@ -69,7 +69,7 @@ pub(crate) async fn to_collector(app: &App, request: Request) -> ApiResult<Respo
                 return Ok((status, headers, Body::from_stream(response.bytes_stream())).into_response());
             }
             Ok(Err(error)) => {
-                tracing::debug!(%address, error = chain(&error), "telemetry collector unreachable")
+                tracing::debug!(%address, error = chain(&error), "telemetry collector unreachable");
             }
             Err(_) => tracing::warn!(%address, "telemetry collector timed out"),
         }

@@ -121,7 +121,7 @@ pub struct Slo {
     pub threshold_ms: u32,
 }
 
-/// The SLO window, equal to the retention of full-resolution metrics.
+/// The SLO window, which fits within the retention of full-resolution metrics.
 pub const SLO_WINDOW_DAYS: u32 = 14;
 
 impl Slo {

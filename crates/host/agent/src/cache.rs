@@ -65,10 +65,10 @@ impl ResourceCache {
         match item.kind.as_ref() {
             UnitSpec::KIND => drop(self.units.insert(from_value(name)?, Arc::new(item.typed()?))),
             DataCenterSpec::KIND => {
-                drop(self.data_centers.insert(from_value(name)?, Arc::new(item.typed()?)))
+                drop(self.data_centers.insert(from_value(name)?, Arc::new(item.typed()?)));
             }
             ApplicationSpec::KIND => {
-                drop(self.applications.insert(from_value(name)?, Arc::new(item.typed()?)))
+                drop(self.applications.insert(from_value(name)?, Arc::new(item.typed()?)));
             }
             // Skipping the item could make a unit look deleted, which stops its database.
             kind => return Err(Error::Stream(format!("unexpected kind {kind}"))),

@@ -120,7 +120,7 @@ async fn send(client: &Client, body: &JoinRequest) -> Result<JoinReply, JoinErro
                 Ok(reply) => return Ok(reply),
                 // The server is unreachable, is not the leader, or does not know the outcome.
                 Err(error) if matches!(error.status(), None | Some(503 | 504)) => {
-                    last = format!("{server}: {}", chain(&error))
+                    last = format!("{server}: {}", chain(&error));
                 }
                 Err(error) => return Err(JoinError::Rejected { server, problem: error.to_string() }),
             }

@@ -229,7 +229,7 @@ impl Replica {
                 Ok(_) => return Ok(()),
                 Err(error) if error.sqlstate() == Some(&SqlState::INVALID_PASSWORD) => return Ok(()),
                 Err(error) if error.sqlstate() == Some(&NO_HBA_ENTRY) && Instant::now() < deadline => {
-                    sleep(POLL).await
+                    sleep(POLL).await;
                 }
                 Err(error) => return Err(error),
             }

@@ -72,7 +72,7 @@ fn resolve(modules: &BTreeMap<ItemPath, Module>, from: &[String], path: &[String
             "super" => drop(current.pop()),
             "self" => {}
             _ if modules.contains_key(&[&current, &path[index..=index]].concat()) => {
-                current.push(segment.clone())
+                current.push(segment.clone());
             }
             _ => {
                 let mut re_exports = modules.get(&current).into_iter().flat_map(|module| &module.re_exports);

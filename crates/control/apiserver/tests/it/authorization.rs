@@ -226,7 +226,10 @@ async fn operator_role_is_scoped_to_data_center() {
     assert_eq!(status_of(&both, Method::POST, "/v1/operations", &move_to("c")).await, 403);
     let nowhere = server.try_put("/v1/users/zhao", &json!({"roles": ["operator@x"]})).await;
     let nowhere = problem(nowhere).await;
-    assert!(nowhere.code == Code::RequestInvalid && nowhere.detail.contains("data center x does not exist"), "{nowhere}");
+    assert!(
+        nowhere.code == Code::RequestInvalid && nowhere.detail.contains("data center x does not exist"),
+        "{nowhere}"
+    );
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -104,7 +104,10 @@ async fn document_is_self_contained() {
         for (method, operation) in item.as_object().unwrap() {
             let responses = operation["responses"].as_object().unwrap();
             assert!(responses.keys().any(|status| status.starts_with('2')), "{method} {path}");
-            assert!(responses.values().all(|response| response["description"].is_string()), "{method} {path}");
+            assert!(
+                responses.values().all(|response| response["description"].is_string()),
+                "{method} {path}"
+            );
             for name in &names {
                 let parameters = operation["parameters"].as_array().unwrap();
                 let is = |p: &&Value| p["in"] == "path" && p["name"] == **name && p["required"] == true;

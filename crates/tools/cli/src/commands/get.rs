@@ -91,7 +91,7 @@ async fn watch(args: &Args, client: &Client, kind: &KindInfo) -> Result<(), Fail
             tokio::time::sleep(RECONNECT_DELAY).await;
             match connect().await {
                 Err(error) if error.status().is_none_or(|status| status >= 500) => {
-                    eprintln!("{error}; retrying")
+                    eprintln!("{error}; retrying");
                 }
                 result => break result?,
             }

@@ -90,7 +90,7 @@ pub(super) fn run(
         loop {
             match tail.next().await? {
                 event if event.name == "missed" => {
-                    eprintln!("the log rate is too high; some lines were dropped")
+                    eprintln!("the log rate is too high; some lines were dropped");
                 }
                 event => show(&event.json()?, format)?,
             }

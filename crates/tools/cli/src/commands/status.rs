@@ -256,7 +256,7 @@ fn unit_warnings(view: &UnitView, now: Timestamp, add: &mut impl FnMut(Tone, Str
     let (name, unit, durability) = (view.unit.name(), &view.unit.status, &view.rpo.durability);
     match (durability.fully_replicated, view.unit.spec.durability) {
         (ConditionStatus::Unknown, _) => {
-            add(Tone::Bad, format!("durability of {name} is unknown: {}", durability.reason))
+            add(Tone::Bad, format!("durability of {name} is unknown: {}", durability.reason));
         }
         (ConditionStatus::False, Durability::Synchronous) => {
             let age =

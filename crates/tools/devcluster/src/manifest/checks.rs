@@ -66,7 +66,7 @@ impl Checker {
             match decoded.get(field) {
                 Some(decoded) => self.check_discarded(&format!("{path}.{field}"), value, decoded),
                 None if decoded["in"] == "none" => {
-                    self.add(format!("{path}.{field}"), "has no effect; remove it")
+                    self.add(format!("{path}.{field}"), "has no effect; remove it");
                 }
                 None => {}
             }

@@ -198,7 +198,7 @@ impl Driver for Replacer {
                 files::sync_dir(&staging).map_err(Failure::file("sync", &staging))?;
             }
             Action::Retire => {
-                old.iter().zip(&result.replaced).try_for_each(|(from, to)| rename_once(from, to))?
+                old.iter().zip(&result.replaced).try_for_each(|(from, to)| rename_once(from, to))?;
             }
             Action::Install => {
                 if members.is_empty() {

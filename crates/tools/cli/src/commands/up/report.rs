@@ -141,9 +141,7 @@ impl Summary {
         add("logs", "dujiang logs -f");
         // A smoke test returns a summary line, optionally followed by an example command.
         let success = self.smoke_test.as_ref().map(|text| text.trim_end().replacen('\n', "\n\nTry it:\n", 1));
-        if let Some(result) =
-            self.smoke_test_error.as_ref().map(|error| paint.red(error)).or(success)
-        {
+        if let Some(result) = self.smoke_test_error.as_ref().map(|error| paint.red(error)).or(success) {
             add("smoke test", result.trim_end());
         }
         lines.join("\n")
