@@ -1,7 +1,7 @@
 //! Product definitions: validated JSON documents, versioned and launched by date and audience.
 //!
 //! ```
-//! use crate::rules::product::Product;
+//! use dujiang_bank_domain::rules::product::Product;
 //! let product: Product = serde_json::from_str(r#"{
 //!     "name": "Notice deposit, 7 days", "currency": "CNY",
 //!     "kind": {"type": "notice_deposit", "notice": {"notice_days": 7, "opening_min_minor": 5000000,
