@@ -1,12 +1,13 @@
 //! An HTTP client that retries under one idempotency key, fails over between gateways and journals every attempt.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use dujiang_api::error::chain;
 use dujiang_api::protocol::HEADER_IDEMPOTENCY_KEY;
-use dujiang_api::{Code, Problem, Slot};
+use dujiang_api::{Code, DcId, Problem, Slot, UnitId};
 use dujiang_drill::Failure;
 use dujiang_drill::environment::{Environment, Gateway};
 use dujiang_drill::journal::{Ended, JournalWriter, Line, Outcome, Sent, now_us};
@@ -17,8 +18,12 @@ use reqwest::Method;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
+use tokio::sync::Semaphore;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+/// Concurrent requests per unit and gateway. Without a limit, a backlog on a busy machine starts so many TLS handshakes
+/// that all of them time out, and it never drains.
+const CONCURRENCY: usize = 16;
 /// Exponential backoff between attempts, short relative to a failover.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
@@ -78,12 +83,15 @@ impl Default for RetryPolicy {
     }
 }
 
+type Permits = BTreeMap<(UnitId, DcId), Arc<Semaphore>>;
+
 /// Sends requests to an application's gateways. Clones share connections and the journal.
 #[derive(Debug, Clone)]
 pub struct Client {
     http: reqwest::Client,
     environment: Arc<Environment>,
     gateways: Arc<Mutex<Arc<[Gateway]>>>,
+    permits: Arc<Mutex<Permits>>,
     journal: Option<Arc<JournalWriter>>,
     attempts: u32,
 }
@@ -108,6 +116,7 @@ impl Client {
             http: http.map_err(|e| Failure::because("cannot create the HTTP client", &e))?,
             environment: Arc::new(environment.clone()),
             gateways: Arc::new(Mutex::new(environment.gateways.as_slice().into())),
+            permits: Arc::default(),
             journal,
             attempts: retry.attempts,
         })
@@ -195,6 +204,10 @@ impl Client {
         for candidate in
             (0..gateways.len()).map(|offset| &gateways[(gateway_index + offset) % gateways.len()])
         {
+            let (lane, new) =
+                ((unit.clone(), candidate.dc.clone()), || Arc::new(Semaphore::new(CONCURRENCY)));
+            let permits = Arc::clone(lock(&self.permits).entry(lane).or_insert_with(new));
+            let _permit = permits.acquire().await;
             match self.send(candidate, key, request).await {
                 // Nothing was sent, so this is still the same attempt.
                 Err(error) if error.is_connect() => skipped_gateways.push(candidate.dc.clone()),
