@@ -1,5 +1,6 @@
 //! Builds requests and sends them with endpoint failover.
 
+use std::path::{Path, PathBuf};
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
@@ -39,8 +40,13 @@ pub struct Request {
     path: String,
     query: Vec<(String, String)>,
     headers: Vec<(&'static str, String)>,
-    body: Option<serde_json::Result<Vec<u8>>>,
+    body: Option<Payload>,
     timeout: Duration,
+}
+
+enum Payload {
+    Json(serde_json::Result<Vec<u8>>),
+    File(PathBuf),
 }
 
 impl Client {
@@ -86,8 +92,14 @@ impl Request {
 
     /// Sets a JSON body.
     pub fn body(mut self, json: &impl Serialize) -> Self {
-        self.body = Some(serde_json::to_vec(json));
+        self.body = Some(Payload::Json(serde_json::to_vec(json)));
         self.header("content-type", "application/json")
+    }
+
+    /// Streams a file as the body.
+    pub fn file(mut self, path: &Path) -> Self {
+        self.body = Some(Payload::File(path.to_owned()));
+        self.header("content-type", "application/octet-stream")
     }
 
     /// Sets the timeout per attempt. For an event stream it covers only the response head.
@@ -163,8 +175,14 @@ impl Request {
             self.headers.iter().fold(request, |request, (name, value)| request.header(*name, value));
         match &self.body {
             None => Ok(request),
-            Some(Ok(body)) => Ok(request.body(body.clone())),
-            Some(Err(error)) => Err(Error::Config(format!("cannot encode the request body: {error}"))),
+            Some(Payload::Json(Ok(body))) => Ok(request.body(body.clone())),
+            Some(Payload::Json(Err(error))) => {
+                Err(Error::Config(format!("cannot encode the request body: {error}")))
+            }
+            Some(Payload::File(path)) => match std::fs::File::open(path) {
+                Ok(file) => Ok(request.body(tokio::fs::File::from_std(file))),
+                Err(error) => Err(Error::Config(format!("cannot open {}: {error}", path.display()))),
+            },
         }
     }
 

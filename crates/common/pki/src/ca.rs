@@ -18,6 +18,7 @@ use serde::{Deserialize, Serialize};
 use time::OffsetDateTime;
 
 use crate::bundle::{Bundle, write_secret};
+use crate::engine::EngineIdentity;
 use crate::error::Error;
 use crate::issuer::TokenIssuer;
 use crate::spiffe::SpiffeId;
@@ -69,6 +70,9 @@ impl CaDirectory {
         if !self.token_key_file().exists() {
             write_secret(&self.token_key_file(), &KeyPair::generate()?.serialize_pem())?;
         }
+        if !self.engine_file().exists() {
+            write_secret(&self.engine_file(), &EngineIdentity::generate()?.pem)?;
+        }
         let text = serde_json::to_string(&policy).map_err(|error| Error::Invalid(error.to_string()))?;
         write_secret(&self.policy_file(), &text)
     }
@@ -86,6 +90,16 @@ impl CaDirectory {
     /// The issuer of access tokens for applications.
     pub fn token_issuer(&self) -> Result<TokenIssuer, Error> {
         TokenIssuer::open(self.platform()?.platform(), &self.token_key_file())
+    }
+
+    /// The client certificate for infrastructure engines.
+    pub fn engine_identity(&self) -> Result<EngineIdentity, Error> {
+        let path = self.engine_file();
+        Ok(EngineIdentity { pem: fs::read_to_string(&path).map_err(Error::file("read", &path))? })
+    }
+
+    fn engine_file(&self) -> PathBuf {
+        self.0.join("engine-client.pem")
     }
 
     fn token_key_file(&self) -> PathBuf {

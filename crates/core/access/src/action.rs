@@ -75,6 +75,12 @@ actions! {
     ReportsRead = "reports.read", Denied;
     /// Drain traffic from a data center, or restore it.
     DataCentersDrain = "datacenters.drain", Change;
+    /// Run a command in a machine.
+    MachinesExec = "machines.exec", Start;
+    /// Restore a snapshot, or cancel a deletion.
+    WorkloadsRestore = "workloads.restore", Change;
+    /// Read costs and cost estimates.
+    BillingRead = "billing.read", Denied;
     /// Read failover readiness.
     ReadinessRead = "readiness.read", Denied;
     /// Run a preflight check, including a test promotion.

@@ -4,6 +4,8 @@
 // Role::"operator": the user holds the role globally, or for every data center of the object. Writes require
 // this.
 //
+// Role::"member": the user holds the tenant role for a tenant, project or environment that contains the object.
+//
 // AnyScope::"operator": the user holds the role in at least one scope. This suffices for reads, because the
 // operator of one data center needs to see the state of the others.
 
@@ -19,6 +21,7 @@ unless
             AnyScope::"approver",
             AnyScope::"application-team",
             AnyScope::"member",
+            AnyScope::"tenant-admin",
             AnyScope::"auditor"
         ]
 };
@@ -47,7 +50,7 @@ permit (
     resource
 );
 
-// Staff and auditors read the platform's state. Tenants (role "member") do not.
+// Staff and auditors read the platform's state. Tenants do not.
 // A kind is "restricted" unless it declares another access class.
 @id("read-platform")
 permit (
@@ -135,6 +138,8 @@ permit (
         Action::"users.write",
         Action::"access-tokens.write",
         Action::"app-tokens.issue",
+        Action::"machines.exec",
+        Action::"workloads.restore",
         Action::"store.backup"
     ],
     resource
@@ -149,6 +154,60 @@ permit (
     resource
 )
 when { resource.class == "workload" };
+
+// Costs of all tenants.
+@id("billing")
+permit (
+    principal,
+    action == Action::"billing.read",
+    resource
+)
+when { principal in [AnyScope::"administrator", AnyScope::"auditor"] };
+
+// A tenant's users read the catalog and everything in their scope.
+@id("tenant-read")
+permit (
+    principal,
+    action in [Action::"resources.read", Action::"billing.read"],
+    resource
+)
+when
+{
+    principal in [Role::"member", Role::"tenant-admin"] &&
+    (resource.class == "catalog" || resource.class like "tenant-*")
+};
+
+// They also manage its machines, volumes and networks.
+@id("tenant-workloads")
+permit (
+    principal,
+    action in [
+        Action::"resources.write",
+        Action::"resources.delete",
+        Action::"machines.exec",
+        Action::"workloads.restore"
+    ],
+    resource
+)
+when { principal in [Role::"member", Role::"tenant-admin"] && resource.class == "tenant-workload" };
+
+// A tenant's administrators manage the projects, environments and flow rules below their scope.
+@id("tenant-administration")
+permit (
+    principal in Role::"tenant-admin",
+    action in [Action::"resources.write", Action::"resources.delete", Action::"workloads.restore"],
+    resource
+)
+when { resource.class == "tenant-policy" };
+
+// They also read the audit entries of their scope.
+@id("tenant-audit")
+permit (
+    principal in Role::"tenant-admin",
+    action == Action::"audit.read",
+    resource
+)
+when { resource.class like "tenant-*" };
 
 // Day-to-day operations.
 @id("operation")

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::sync::LazyLock;
 
 use cedar_policy::{AuthorizationError, Decision, Effect, Policy, PolicySet, Response};
-use dujiang_api::{AccessClass, DcId};
+use dujiang_api::{AccessClass, tenancy};
 
 pub use self::parser::PolicyError;
 pub use self::schema::Object;
@@ -117,8 +117,7 @@ impl Policies {
         object: &Object,
     ) -> Result<(), Denial> {
         let indeterminate = |reason| Denial::Indeterminate { action, reason };
-        let user =
-            schema::user(user, &effective_roles(grants, &object.data_centers), &roles_in_any_scope(grants));
+        let user = schema::user(user, &effective_roles(grants, object), &roles_in_any_scope(grants));
         let context = schema::object(object).and_then(|object| RequestContext::new(user, object));
         let response = context.and_then(|context| with_large_stack(|| context.evaluate(&self.exact, action)));
         let response = response.map_err(indeterminate)?;
@@ -214,18 +213,26 @@ fn roles_in_any_scope(grants: &BTreeSet<Grant>) -> BTreeSet<Role> {
     grants.iter().map(|grant| grant.role).collect()
 }
 
-/// Roles held globally or for each of the data centers.
-fn effective_roles(grants: &BTreeSet<Grant>, data_centers: &BTreeSet<DcId>) -> BTreeSet<Role> {
-    let at = |role, at| Grant { role, scope: at }.is_implied_by(grants);
-    let everywhere = |role| data_centers.iter().all(|dc| at(role, Some(dc.clone())));
-    let covers = |role: &Role| if data_centers.is_empty() { at(*role, None) } else { everywhere(*role) };
-    roles_in_any_scope(grants).into_iter().filter(covers).collect()
+/// Tenant roles whose scope contains the object, and other roles held globally or for each of its data centers.
+fn effective_roles(grants: &BTreeSet<Grant>, object: &Object) -> BTreeSet<Role> {
+    let holds = |role, scope| Grant { role, scope }.is_implied_by(grants);
+    let contains_object = |scope: &str| {
+        object.class == AccessClass::Catalog
+            || object.owner.as_deref().is_some_and(|owner| tenancy::is_within(owner, scope))
+    };
+    let applies = |grant: &&Grant| match &object.data_centers {
+        _ if grant.role.is_tenant_role() => grant.tenant_scope().is_some_and(contains_object),
+        none if none.is_empty() => holds(grant.role, None),
+        data_centers => data_centers.iter().all(|dc| holds(grant.role, Some(dc.to_string()))),
+    };
+    grants.iter().filter(applies).map(|grant| grant.role).collect()
 }
 
 /// The global roles combined with every subset of the scoped roles.
 fn role_combinations(grants: &BTreeSet<Grant>) -> Vec<BTreeSet<Role>> {
-    let global = effective_roles(grants, &BTreeSet::new());
-    let scoped = roles_in_any_scope(grants).into_iter().filter(|role| !global.contains(role));
+    let global = effective_roles(grants, &Object::default());
+    let scoped = grants.iter().filter(|grant| grant.scope.is_some() && !global.contains(&grant.role));
+    let scoped: BTreeSet<Role> = scoped.map(|grant| grant.role).collect();
     let mut sets = vec![global.clone()];
     for role in scoped {
         let with: Vec<_> = sets.iter().map(|set| set.iter().copied().chain([role]).collect()).collect();

@@ -18,25 +18,33 @@ pub enum Role {
     Approver,
     /// Manages applications.
     ApplicationTeam,
-    /// A tenant's user: reads the status summary.
+    /// Manages the machines, volumes and networks of a tenant, project or environment.
     Member,
+    /// A member who also manages projects, environments and flow rules, and reads the scope's audit log.
+    TenantAdmin,
     /// Has read-only access, including to the audit log.
     Auditor,
 }
 
 impl Role {
     /// Every role, in the order of the documented permission matrix.
-    pub const ALL: [Self; 6] = [
+    pub const ALL: [Self; 7] = [
         Self::Administrator,
         Self::Operator,
         Self::Approver,
         Self::ApplicationTeam,
         Self::Member,
+        Self::TenantAdmin,
         Self::Auditor,
     ];
 
     /// The roles of an operator certificate. Its holder could create any user anyway.
     pub const CERTIFICATE_ROLES: [Self; 3] = [Self::Administrator, Self::Operator, Self::Approver];
+
+    /// Whether the role is granted for a tenant, project or environment. Without one, it only reads the status summary.
+    pub fn is_tenant_role(self) -> bool {
+        matches!(self, Self::Member | Self::TenantAdmin)
+    }
 
     /// Its name in documents, policies and on the command line.
     pub fn as_str(self) -> &'static str {
@@ -46,6 +54,7 @@ impl Role {
             Self::Approver => "approver",
             Self::ApplicationTeam => "application-team",
             Self::Member => "member",
+            Self::TenantAdmin => "tenant-admin",
             Self::Auditor => "auditor",
         }
     }

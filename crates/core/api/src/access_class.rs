@@ -6,10 +6,18 @@ pub enum AccessClass {
     /// Only administrators have access.
     #[default]
     Restricted,
-    /// Every role except `member` reads; administrators write.
+    /// Staff read; administrators write.
     Platform,
     /// Like `Platform`, and application teams also write.
     Workload,
+    /// Like `Platform`, and the users of all tenants also read.
+    Catalog,
+    /// Like `Platform`, and the users of the owning scope also read.
+    TenantAccount,
+    /// Like `TenantAccount`, and the administrators of an enclosing scope also write.
+    TenantPolicy,
+    /// Like `TenantPolicy`, and the members of an enclosing scope also write.
+    TenantWorkload,
 }
 
 impl AccessClass {
@@ -19,6 +27,15 @@ impl AccessClass {
             Self::Restricted => "restricted",
             Self::Platform => "platform",
             Self::Workload => "workload",
+            Self::Catalog => "catalog",
+            Self::TenantAccount => "tenant-account",
+            Self::TenantPolicy => "tenant-policy",
+            Self::TenantWorkload => "tenant-workload",
         }
+    }
+
+    /// Whether a resource belongs to the tenant in its name; see [`crate::tenancy`].
+    pub fn is_tenant_owned(self) -> bool {
+        matches!(self, Self::TenantAccount | Self::TenantPolicy | Self::TenantWorkload)
     }
 }

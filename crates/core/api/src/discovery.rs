@@ -36,6 +36,9 @@ pub struct KindInfo {
     pub description: String,
     /// Whether it supports `PUT`.
     pub writable: bool,
+    /// Whether deleting a resource destroys data.
+    #[serde(default)]
+    pub holds_data: bool,
     /// Table columns after the name.
     pub columns: Vec<Column>,
 }

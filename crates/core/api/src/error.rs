@@ -113,6 +113,9 @@ error_codes! {
         Compacted = "store.compacted", 410, "The revision has been compacted; restart the watch";
         StoreUnavailable = "store.unavailable", 503, "The store is unavailable; the request was not executed";
         MetricsUnavailable = "metrics.unavailable", 503, "Metrics and logs are unavailable";
+        QuotaExceeded = "quota.exceeded", 409, "The request exceeds a quota";
+        NoCapacity = "capacity.exhausted", 409, "No pool has the capacity for the request";
+        EngineFailed = "engine.failed", 502, "The infrastructure engine is unreachable or reported an error";
         Rejected = "operation.rejected", 409, "The operation was rejected by a safety rule";
         Internal = "internal", 500, "Internal server error";
     }

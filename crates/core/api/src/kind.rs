@@ -40,6 +40,8 @@ pub trait Kind: Serialize + DeserializeOwned + ToSchema + 'static {
     const PRIVILEGED_FIELDS: &'static [&'static str] = &[];
     /// Whether clients can create and update it with `PUT`.
     const WRITABLE: bool = true;
+    /// Whether deleting a resource destroys data, so that clients ask for confirmation.
+    const HOLDS_DATA: bool = false;
     /// Whether a resource that cannot be decoded may be deleted, which skips [`Self::check_deletion`].
     const DELETABLE_IF_CORRUPT: bool = false;
 

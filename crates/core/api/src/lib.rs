@@ -31,6 +31,7 @@ pub mod rpo;
 pub mod selector;
 pub mod status;
 pub mod telemetry;
+pub mod tenancy;
 pub mod unit;
 pub mod units_file;
 pub mod validation;

@@ -62,6 +62,11 @@ impl Network {
         Ipv4Addr::from(u32::from(self.0.addr()) + u32::from(number)).into()
     }
 
+    /// The network as an `ipnet` value.
+    pub fn net(self) -> Ipv4Net {
+        self.0
+    }
+
     /// Whether all addresses are loopback addresses.
     pub fn is_loopback(self) -> bool {
         self.0.addr().is_loopback()

@@ -312,17 +312,18 @@ pub struct StepInfo {
 }
 
 /// Defines parameter structs, each with its workflow's name and target.
+#[macro_export]
 macro_rules! params {
     ($($(#[$doc:meta])* $name:ident = $kind:literal, |$params:ident| $target:expr, $fields:tt)*) => {$(
         $(#[$doc])*
-        #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+        #[derive(Debug, Clone, PartialEq, Eq, ::serde::Serialize, ::serde::Deserialize, ::utoipa::ToSchema)]
         #[serde(deny_unknown_fields)]
         pub struct $name $fields
 
-        impl Params for $name {
+        impl $crate::operation::Params for $name {
             const TYPE: &'static str = $kind;
 
-            fn target(&self) -> Target {
+            fn target(&self) -> $crate::operation::Target {
                 let $params = self;
                 $target
             }
@@ -400,6 +401,19 @@ params! {
         pub user: String,
         /// The change.
         pub change: UserChange,
+    }
+    /// Creates or updates a resource after approval.
+    Apply = "apply", |p| Target::new(&p.kind, &p.object), {
+        /// The plural of its kind.
+        pub kind: String,
+        /// Its name.
+        pub object: String,
+        /// The requested document.
+        #[schema(value_type = std::collections::BTreeMap<String, Value>)]
+        pub document: Value,
+        /// The resource's `UID/GENERATION` at the time of the request, if it existed. A later change rejects the operation.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub base: Option<String>,
     }
     /// Deletes a resource after approval.
     Delete = "delete", |p| Target::new(&p.kind, &p.object), {

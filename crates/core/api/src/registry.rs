@@ -64,6 +64,7 @@ impl DynKind {
                 short_names: K::SHORT_NAMES.iter().map(ToString::to_string).collect(),
                 description: json!(K::schema())["description"].as_str().unwrap_or_default().to_owned(),
                 writable: K::WRITABLE,
+                holds_data: K::HOLDS_DATA,
                 columns: K::COLUMNS.iter().map(column).collect(),
             },
             access: K::ACCESS,

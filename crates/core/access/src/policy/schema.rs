@@ -27,6 +27,8 @@ pub struct Object {
     pub zone: Option<String>,
     /// The tenant it belongs to.
     pub tenant: Option<String>,
+    /// The hierarchical name that the scope of a tenant role must contain. Policies see it only through `Role`.
+    pub owner: Option<String>,
 }
 
 /// The types and actions that policies are validated against.
@@ -44,7 +46,7 @@ fn text() -> String {
         entity User in [Role, AnyScope];
         entity Object {{
             kind: String,
-             class: String,
+            class: String,
             name: String,
             data_centers: Set<String>,
             zone?: String,
@@ -87,7 +89,7 @@ pub(super) fn user(name: &str, for_object: &BTreeSet<Role>, in_any_scope: &BTree
 
 /// The entity of a known target.
 pub(super) fn object(object: &Object) -> Result<Entity, String> {
-    let Object { kind, class, name, data_centers, zone, tenant } = object;
+    let Object { kind, class, name, data_centers, zone, tenant, owner: _ } = object;
     let text = |text: &str| RestrictedExpression::new_string(text.to_owned());
     let data_centers = data_centers.iter().map(|dc| text(dc.as_str()));
     let mut attributes = HashMap::from([

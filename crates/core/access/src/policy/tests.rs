@@ -1,6 +1,7 @@
 //! Tests of the built-in policies and of custom policy evaluation.
 
 use cedar_policy::{Context, Entities, Request};
+use dujiang_api::DcId;
 
 use super::*;
 
@@ -45,8 +46,8 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         | Action::RoutingRead
         | Action::ResourcesRead
         | Action::ReadinessRead
-        | Action::EvidenceRead => role != Role::Member,
-        Action::ReportsRead => !matches!(role, Role::Member | Role::ApplicationTeam),
+        | Action::EvidenceRead => !role.is_tenant_role(),
+        Action::ReportsRead => !role.is_tenant_role() && role != Role::ApplicationTeam,
         Action::LogsRead => matches!(role, Role::Operator | Role::ApplicationTeam | Role::Auditor),
         Action::ResourcesWrite | Action::ResourcesDelete => {
             role == Role::Administrator || role == Role::ApplicationTeam && kind == "applications"
@@ -55,8 +56,14 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         | Action::UsersWrite
         | Action::AccessTokensWrite
         | Action::AppTokensIssue
+        | Action::MachinesExec
+        | Action::WorkloadsRestore
         | Action::StoreBackup => role == Role::Administrator,
-        Action::TokensRead | Action::UsersRead | Action::AccessTokensRead | Action::AuditRead => {
+        Action::TokensRead
+        | Action::UsersRead
+        | Action::AccessTokensRead
+        | Action::AuditRead
+        | Action::BillingRead => {
             matches!(role, Role::Administrator | Role::Auditor)
         }
         Action::OperationsCreate
@@ -172,6 +179,31 @@ fn scoped_grant_covers_only_its_data_center() {
     let mixed = grants(["operator@chengdu-1", "approver@guiyang-1"]);
     assert!(!may(&mixed, &unit(["chengdu-1", "guiyang-1"])));
     assert!(may(&grants(["operator", "operator@chengdu-1"]), &unit(["guiyang-1"])));
+}
+
+#[test]
+fn tenant_roles_apply_only_within_their_scope() {
+    use AccessClass::{Catalog, Platform, TenantAccount, TenantPolicy, TenantWorkload};
+    use Action::{AuditRead, MachinesExec, ResourcesRead, ResourcesWrite};
+    let policies = Policies::built_in();
+    for (grant, action, class, owner, expected) in [
+        ("member@emei", ResourcesWrite, TenantWorkload, "emei-loans-dev", true),
+        ("member@emei", MachinesExec, TenantWorkload, "emeishan-loans-dev-web", false),
+        ("member@emei-loans", ResourcesRead, TenantWorkload, "emei-cards-dev-web", false),
+        ("member", ResourcesRead, TenantWorkload, "emei-loans-dev-web", false),
+        ("member@emei", ResourcesWrite, TenantPolicy, "emei", false),
+        ("member@emei", AuditRead, TenantAccount, "emei", false),
+        ("member@emei", ResourcesRead, Catalog, "", true),
+        ("tenant-admin@emei", ResourcesWrite, TenantPolicy, "emei", true),
+        ("tenant-admin@emei", AuditRead, TenantAccount, "emei", true),
+        ("tenant-admin@emei", ResourcesWrite, TenantAccount, "emei", false),
+        ("tenant-admin@emei", ResourcesWrite, Catalog, "", false),
+        ("tenant-admin@emei", ResourcesRead, Platform, "emei", false),
+    ] {
+        let object = Object { class, owner: Some(owner.to_owned()), ..Object::default() };
+        let allowed = policies.authorize("li", &grants([grant]), action, &object).is_ok();
+        assert_eq!(allowed, expected, "{grant} {action} {class:?} {owner}");
+    }
 }
 
 const CUSTOM: &str = r#"
