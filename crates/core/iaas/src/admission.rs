@@ -1,0 +1,586 @@
+//! The admission rules that span resources: catalog, placement, quota and approval.
+//!
+//! The API server calls [`admit`] and [`admit_deletion`] under its write lock, so two requests cannot both take the last
+//! unit of a quota, an address or a host.
+
+use dujiang_api::unit::UnitSpec;
+use dujiang_api::validation::join;
+use dujiang_api::{Code, ConditionStatus, Document, FieldError, Kind, Object, Problem, Resource, tenancy};
+use jiff::{SignedDuration, Timestamp};
+
+use crate::allocation::{Allocation, Quota};
+use crate::flow;
+use crate::inventory::{Inventory, within};
+use crate::kinds::{
+    EnvironmentSpec, ExternalSystemSpec, FINALIZER, FlowRuleSpec, ImageSpec, MachineSpec, NetworkSpec,
+    PoolSpec, PriceListSpec, ProjectSpec, ProvisionState, ProvisionStatus, SnapshotSpec, TenantSpec,
+    VolumeSpec, network_of, set_ready,
+};
+use crate::placement::{self, Needs};
+
+/// The maximum number of projects, of environments, and of resources in them, per tenant.
+const PER_TENANT_MAX: usize = 5_000;
+/// The maximum number of networks per environment, whose ACLs grow with its square.
+const NETWORKS_MAX: usize = 8;
+/// The end of a retention period in which a deletion is final, because the controller may be about to purge.
+const UNDELETE_MARGIN: SignedDuration = SignedDuration::from_secs(30);
+const FINALIZED_KINDS: [&str; 6] = [
+    MachineSpec::KIND,
+    VolumeSpec::KIND,
+    SnapshotSpec::KIND,
+    NetworkSpec::KIND,
+    EnvironmentSpec::KIND,
+    ImageSpec::KIND,
+];
+
+/// An accepted write.
+#[derive(Debug)]
+pub struct Admitted {
+    /// The resource with its labels, finalizer and placement.
+    pub document: Document,
+    /// Resources to create in the same transaction: a default network, or a template's machines.
+    pub created: Vec<Document>,
+    /// Whether the write needs four-eyes approval.
+    pub needs_approval: bool,
+}
+
+fn invalid(field: &str, message: String) -> Problem {
+    vec![FieldError::new(field, message)].into()
+}
+
+fn rejected(detail: String) -> Problem {
+    Problem::new(Code::Rejected, detail)
+}
+
+/// Admits a validated creation or update. `new_uid` generates the UIDs of further resources.
+///
+/// # Errors
+/// `quota.exceeded`, `capacity.exhausted`, `operation.rejected` or `request.invalid`.
+pub fn admit(
+    inventory: &Inventory,
+    new: &Document,
+    old: Option<&Document>,
+    now: Timestamp,
+    new_uid: &mut (dyn FnMut() -> String + Send),
+) -> Result<Admitted, Problem> {
+    let mut plan = Plan { inventory: inventory.clone(), created: Vec::new(), now, new_uid };
+    let document = plan.add(new.clone(), old)?;
+    // A unit counts toward the quota of every tenant that shares its application.
+    let scopes: Vec<&str> = match &*new.kind {
+        UnitSpec::KIND => inventory.tenants.keys().map(String::as_str).collect(),
+        _ => tenancy::scopes(new.name()).collect(),
+    };
+    for scope in scopes {
+        if let Some(violation) =
+            plan.inventory.quota(scope).violation(inventory.used(scope), plan.inventory.used(scope))
+        {
+            let remedy = "delete resources, which count until they are purged, or ask for a higher quota";
+            return Err(Problem::new(
+                Code::QuotaExceeded,
+                format!("{scope} is over quota for {violation}; {remedy}"),
+            ));
+        }
+    }
+    let needs_approval = needs_approval(&plan.inventory, &document, old);
+    Ok(Admitted { document, created: plan.created, needs_approval })
+}
+
+/// Admits a deletion. Returns whether it needs approval, or `None` if the platform's general rule applies.
+pub fn admit_deletion(
+    inventory: &Inventory,
+    old: &Document,
+    now: Timestamp,
+) -> Result<Option<bool>, Problem> {
+    let (name, approval) = (old.name(), inventory.zone_of(old.name()).is_none_or(|zone| zone.spec.approval));
+    let dependents: Vec<&str> = match &*old.kind {
+        NetworkSpec::KIND => {
+            let live = within(&inventory.machines, tenancy::tenant(name))
+                .filter(|it| inventory.is_live(&it.metadata));
+            live.filter(|machine| network_of(machine) == name).map(Resource::name).collect()
+        }
+        EnvironmentSpec::KIND if approval => inventory
+            .contents(name)
+            .into_iter()
+            .filter(|it| it.deleted_at.is_none())
+            .map(|it| it.name.as_str())
+            .collect(),
+        PoolSpec::KIND => {
+            let networks =
+                inventory.networks.values().filter(|it| it.status.pool == name).map(|it| it.name());
+            networks
+                .chain(
+                    inventory
+                        .workloads()
+                        .filter(|(.., it)| it.pool == name)
+                        .map(|(_, it, _)| it.name.as_str()),
+                )
+                .collect()
+        }
+        PriceListSpec::KIND
+            if inventory.price_lists.get(name).is_some_and(|it| it.spec.effective_from <= now) =>
+        {
+            return Err(rejected(format!(
+                "{name} has taken effect; add a later price list to change prices"
+            )));
+        }
+        _ => Vec::new(),
+    };
+    if !dependents.is_empty() {
+        return Err(rejected(format!(
+            "{name} is in use by {}; delete those first",
+            join(dependents.iter().take(10))
+        )));
+    }
+    Ok(match &*old.kind {
+        // Closing a flow is always safe.
+        FlowRuleSpec::KIND | ProjectSpec::KIND => Some(false),
+        MachineSpec::KIND
+        | VolumeSpec::KIND
+        | SnapshotSpec::KIND
+        | NetworkSpec::KIND
+        | EnvironmentSpec::KIND => Some(approval),
+        _ => None,
+    })
+}
+
+/// The resource with its deletion cancelled. A volume comes back detached, and an environment without its expiry.
+pub fn undelete(
+    inventory: &Inventory,
+    plural: &str,
+    name: &str,
+    now: Timestamp,
+) -> Result<Document, Problem> {
+    let is_live =
+        |plural, name| inventory.workload(plural, name).is_some_and(|(it, _)| it.deleted_at.is_none());
+    let found = match plural {
+        EnvironmentSpec::PLURAL => inventory.environments.get(name).map(|it| {
+            let spec = EnvironmentSpec { expires_at: None, ..it.spec.clone() };
+            (Resource { spec, ..(**it).clone() }.to_document(), None)
+        }),
+        VolumeSpec::PLURAL => inventory.volumes.get(name).map(|it| {
+            let spec = VolumeSpec { attachment: None, ..it.spec };
+            (Resource { spec, ..(**it).clone() }.to_document(), None)
+        }),
+        MachineSpec::PLURAL => inventory.machines.get(name).map(|it| {
+            let has_network =
+                inventory.networks.get(&network_of(it)).is_some_and(|it| it.metadata.deleted_at.is_none());
+            (it.to_document(), (!has_network).then(|| network_of(it)))
+        }),
+        SnapshotSpec::PLURAL => inventory.snapshots.get(name).map(|it| {
+            let (plural, source) = it.spec.source();
+            (it.to_document(), (!is_live(plural, source)).then(|| source.to_owned()))
+        }),
+        NetworkSpec::PLURAL => inventory.networks.get(name).map(|it| (it.to_document(), None)),
+        _ => return Err(invalid("params.kind", format!("{plural} have no retention period"))),
+    };
+    let (mut document, dependency) =
+        found.ok_or_else(|| Problem::new(Code::NotFound, format!("{plural}/{name} does not exist")))?;
+    let environment =
+        inventory.environment_of(name).filter(|it| it.name() != name && it.metadata.deleted_at.is_some());
+    if let Some(deleted) = environment.map(|it| it.name().to_owned()).or(dependency) {
+        return Err(rejected(format!("{deleted} is deleted; undelete it first")));
+    }
+    match inventory.purge_at(&document.metadata) {
+        None => Err(rejected(format!("{name} is not deleted"))),
+        Some(at) if at <= now + UNDELETE_MARGIN => {
+            Err(rejected(format!("the retention period of {name} has ended")))
+        }
+        Some(_) => {
+            (document.metadata.deleted_at, document.metadata.generation) =
+                (None, document.metadata.generation + 1);
+            Ok(document)
+        }
+    }
+}
+
+fn needs_approval(inventory: &Inventory, new: &Document, old: Option<&Document>) -> bool {
+    let zone_requires = |name: &str| inventory.zone_of(name).is_none_or(|zone| zone.spec.approval);
+    let without_power = |document: &Document| {
+        let mut spec = document.spec.clone();
+        spec.as_object_mut().map(|fields| fields.remove("power"));
+        spec
+    };
+    if old.is_some_and(|old| without_power(old) == without_power(new)) {
+        return false;
+    }
+    match (&*new.kind, inventory.flow_rules.get(new.name())) {
+        (FlowRuleSpec::KIND, Some(rule)) => {
+            let FlowRuleSpec { from, to, .. } = &rule.spec;
+            let crosses =
+                rule.status.from_zone != rule.status.to_zone || tenancy::tenant(from) != tenancy::tenant(to);
+            crosses || zone_requires(to)
+        }
+        (MachineSpec::KIND | VolumeSpec::KIND | NetworkSpec::KIND | EnvironmentSpec::KIND, _) => {
+            zone_requires(new.name())
+        }
+        _ => false,
+    }
+}
+
+/// The inventory as it will be after the write.
+struct Plan<'a> {
+    inventory: Inventory,
+    created: Vec<Document>,
+    now: Timestamp,
+    new_uid: &'a mut (dyn FnMut() -> String + Send),
+}
+
+type Rule<'a, K> = fn(&mut Plan<'a>, &mut Object<K>, Option<&Object<K>>) -> Result<(), Problem>;
+
+impl<'a> Plan<'a> {
+    fn add(&mut self, mut new: Document, old: Option<&Document>) -> Result<Document, Problem> {
+        self.set_metadata(&mut new, old)?;
+        if old.is_none_or(|old| old.spec != new.spec) {
+            new = match &*new.kind {
+                MachineSpec::KIND => self.apply(&new, old, Self::machine)?,
+                VolumeSpec::KIND => self.apply(&new, old, Self::volume)?,
+                SnapshotSpec::KIND => self.apply(&new, old, Self::snapshot)?,
+                NetworkSpec::KIND => self.apply(&new, old, Self::network)?,
+                FlowRuleSpec::KIND => self.apply(&new, old, Self::flow_rule)?,
+                ExternalSystemSpec::KIND => self.apply(&new, old, Self::external_system)?,
+                EnvironmentSpec::KIND => self.apply(&new, old, Self::environment)?,
+                TenantSpec::KIND => self.apply(&new, old, Self::tenant)?,
+                PriceListSpec::KIND => self.apply(&new, old, Self::price_list)?,
+                _ => new,
+            };
+        }
+        self.inventory.insert(&new);
+        Ok(new)
+    }
+
+    fn apply<K: Kind>(
+        &mut self,
+        new: &Document,
+        old: Option<&Document>,
+        rule: Rule<'a, K>,
+    ) -> Result<Document, Problem> {
+        let corrupt = |error| Problem::new(Code::Internal, format!("{} is corrupt: {error}", new.name()));
+        let (mut typed, old) =
+            (new.typed().map_err(corrupt)?, old.map(Document::typed).transpose().map_err(corrupt)?);
+        rule(self, &mut typed, old.as_ref())?;
+        Ok(typed.to_document())
+    }
+
+    /// Adds a resource that the caller did not name.
+    fn create<K: Kind>(&mut self, name: String, spec: K) -> Result<(), Problem> {
+        dujiang_api::ids::check_name(&name).map_err(|error| invalid("metadata.name", error.to_string()))?;
+        let status = spec.initial_status(self.now);
+        let mut resource = Resource::new(name, spec, status);
+        (resource.metadata.uid, resource.metadata.created_at) = ((self.new_uid)(), Some(self.now));
+        let document = self.add(resource.to_document(), None)?;
+        self.created.push(document);
+        Ok(())
+    }
+
+    /// Sets the finalizer and the labels that clients cannot choose, and rejects writes to deleted resources.
+    fn set_metadata(&self, new: &mut Document, old: Option<&Document>) -> Result<(), Problem> {
+        let name = new.name().to_owned();
+        let is_scope = [TenantSpec::KIND, ProjectSpec::KIND, EnvironmentSpec::KIND].contains(&&*new.kind);
+        let is_content = [FlowRuleSpec::KIND, ExternalSystemSpec::KIND].contains(&&*new.kind)
+            || FINALIZED_KINDS[..4].contains(&&*new.kind);
+        if FINALIZED_KINDS.contains(&&*new.kind) {
+            new.metadata.finalizers = [FINALIZER.to_owned()].into();
+        } else if is_scope || is_content {
+            new.metadata.finalizers.clear();
+        }
+        if !is_scope && !is_content {
+            return Ok(());
+        }
+        if !self.inventory.is_live(&new.metadata) {
+            let remedy = "restore it with `dujiang undelete`, or wait until it is purged";
+            return Err(rejected(format!("{name} or its environment is deleted; {remedy}")));
+        }
+        let tenant = tenancy::tenant(&name);
+        let counts = [
+            self.inventory.contents(tenant).len(),
+            within(&self.inventory.environments, tenant).count(),
+            within(&self.inventory.projects, tenant).count(),
+        ];
+        if old.is_none() && counts.iter().any(|count| *count >= PER_TENANT_MAX) {
+            return Err(Problem::new(
+                Code::QuotaExceeded,
+                format!("{tenant} has {PER_TENANT_MAX} resources; delete some"),
+            ));
+        }
+        // An owner reference could keep an administrator from deleting a catalog entry.
+        new.metadata.owners.clear();
+        let zone = self
+            .inventory
+            .environment_of(&name)
+            .map(|it| it.spec.zone.as_str())
+            .or(new.spec["zone"].as_str());
+        let mut scopes = tenancy::scopes(&name);
+        for (label, value) in [
+            ("tenant", scopes.next()),
+            ("project", scopes.next()),
+            ("environment", scopes.next()),
+            ("zone", zone),
+        ] {
+            match value {
+                Some(value) => new.metadata.labels.insert(label.to_owned(), value.to_owned()),
+                None => new.metadata.labels.remove(label),
+            };
+        }
+        Ok(())
+    }
+
+    fn zone(&self, name: &str) -> String {
+        self.inventory
+            .environment_of(name)
+            .map(|environment| environment.spec.zone.clone())
+            .unwrap_or_default()
+    }
+
+    /// The status of a machine or volume that another resource refers to.
+    fn live(&self, field: &str, plural: &str, name: &str) -> Result<ProvisionStatus, Problem> {
+        let found =
+            self.inventory.workload(plural, name).filter(|(metadata, _)| self.inventory.is_live(metadata));
+        found.map(|(_, status)| status.clone()).ok_or_else(|| invalid(field, format!("{name} is deleted")))
+    }
+
+    /// Reserves the growth from the current request to `requested` in the resource's pool.
+    fn reserve(
+        &self,
+        status: &mut ProvisionStatus,
+        requested: Allocation,
+        machine: Option<&MachineSpec>,
+    ) -> Result<(), Problem> {
+        let before = std::mem::replace(&mut status.requested, requested);
+        let allocation = Allocation {
+            cpu: requested.cpu.saturating_sub(before.cpu),
+            memory_mib: requested.memory_mib.saturating_sub(before.memory_mib),
+            ..Allocation::storage(requested.storage_gib.saturating_sub(before.storage_gib))
+        };
+        if allocation != Allocation::default() {
+            placement::require_pool(
+                &self.inventory,
+                &status.pool,
+                &Needs { allocation, machine, data_center: None },
+            )?;
+        }
+        if status.state == ProvisionState::Failed {
+            status.state = ProvisionState::Pending;
+        }
+        set_ready(&mut status.conditions, ConditionStatus::False, "waiting for the engine", self.now);
+        Ok(())
+    }
+
+    fn machine(
+        &mut self,
+        new: &mut Object<MachineSpec>,
+        old: Option<&Object<MachineSpec>>,
+    ) -> Result<(), Problem> {
+        let (zone, spec) = (self.zone(new.name()), new.spec.clone());
+        let catalog = self.inventory.zones.get(&zone).map(|zone| zone.spec.clone());
+        let (flavors, images) = catalog.map(|catalog| (catalog.flavors, catalog.images)).unwrap_or_default();
+        let is_offered =
+            flavors.contains(&spec.flavor) || old.is_some_and(|old| old.spec.flavor == spec.flavor);
+        let flavor = self.inventory.flavors.get(&spec.flavor).filter(|_| is_offered);
+        let not_offered = |field, name: &str, offered| {
+            invalid(field, format!("{zone} does not offer {name}; choose from [{}]", join(offered)))
+        };
+        let requested =
+            flavor.ok_or_else(|| not_offered("spec.flavor", &spec.flavor, &flavors))?.spec.allocation();
+        if requested.storage_gib < new.status.requested.storage_gib {
+            let message = format!("the disk cannot shrink from {} GiB", new.status.requested.storage_gib);
+            return Err(invalid("spec.flavor", message));
+        }
+        if old.is_some() {
+            return self.reserve(&mut new.status, requested, None);
+        }
+        if let Some(name) = &spec.image {
+            let image = self.inventory.images.get(name).filter(|_| images.contains(name));
+            if image.ok_or_else(|| not_offered("spec.image", name, &images))?.spec.kind != spec.kind {
+                return Err(invalid("spec.type", format!("does not match the type of image {name}")));
+            }
+        }
+        let name = network_of(new);
+        if spec.network.is_none() && !self.inventory.networks.contains_key(&name) {
+            let needs = Needs { allocation: requested, machine: Some(&spec), data_center: None };
+            let data_center =
+                Some(placement::choose_pool(&self.inventory, &zone, &needs)?.spec.data_center.clone());
+            self.create(name.clone(), NetworkSpec { data_center })?;
+        }
+        let network =
+            self.inventory.networks.get(&name).filter(|network| self.inventory.is_live(&network.metadata));
+        let network = network
+            .ok_or_else(|| invalid("spec.network", format!("network {name} does not exist or is deleted")))?;
+        new.status.pool.clone_from(&network.status.pool);
+        new.status.address = Some(placement::free_address(&self.inventory, network)?);
+        self.reserve(&mut new.status, requested, Some(&spec))?;
+        new.status.member = placement::exclusive_member(&self.inventory, new)?;
+        Ok(())
+    }
+
+    fn volume(
+        &mut self,
+        new: &mut Object<VolumeSpec>,
+        old: Option<&Object<VolumeSpec>>,
+    ) -> Result<(), Problem> {
+        let (field, allocation) = ("spec.attachment.machine", Allocation::storage(new.spec.size_gib));
+        let machine =
+            new.spec.machine().map(|name| self.live(field, MachineSpec::PLURAL, name)).transpose()?;
+        match (machine, old) {
+            (Some(machine), None) => new.status.pool = machine.pool,
+            (Some(machine), Some(_)) if machine.pool != new.status.pool => {
+                return Err(invalid(
+                    field,
+                    format!("the volume is in pool {}, and the machine in {}", new.status.pool, machine.pool),
+                ));
+            }
+            (None, None) => {
+                // Beside the environment's machines, if it has any.
+                let environment = tenancy::environment(new.name()).unwrap_or_default();
+                new.status.pool = if let Some(network) = within(&self.inventory.networks, environment).next()
+                {
+                    network.status.pool.clone()
+                } else {
+                    let needs = Needs { allocation, ..Needs::default() };
+                    placement::choose_pool(&self.inventory, &self.zone(environment), &needs)?
+                        .name()
+                        .to_owned()
+                };
+            }
+            (_, Some(_)) => {}
+        }
+        if let Some(attachment) = &new.spec.attachment {
+            let mut others = self
+                .inventory
+                .attached_volumes(&attachment.machine)
+                .filter(|other| other.name() != new.name());
+            if let Some(other) = others.find(|other| other.spec.attachment.as_ref() == Some(attachment)) {
+                return Err(invalid("spec.attachment.path", format!("{} is mounted there", other.name())));
+            }
+        }
+        self.reserve(&mut new.status, allocation, None)
+    }
+
+    fn snapshot(
+        &mut self,
+        new: &mut Object<SnapshotSpec>,
+        _: Option<&Object<SnapshotSpec>>,
+    ) -> Result<(), Problem> {
+        let (plural, name) = new.spec.source();
+        let source = self.live("spec", plural, name)?;
+        if source.provisioned.is_none() {
+            return Err(rejected(format!("{name} has not been created yet; wait until it is ready")));
+        }
+        new.status.pool = source.pool;
+        self.reserve(&mut new.status, Allocation::storage(source.requested.storage_gib), None)
+    }
+
+    fn network(
+        &mut self,
+        new: &mut Object<NetworkSpec>,
+        _: Option<&Object<NetworkSpec>>,
+    ) -> Result<(), Problem> {
+        let environment = tenancy::environment(new.name()).unwrap_or_default();
+        if within(&self.inventory.networks, environment).count() >= NETWORKS_MAX {
+            return Err(Problem::new(
+                Code::QuotaExceeded,
+                format!("{environment} has {NETWORKS_MAX} networks; delete one"),
+            ));
+        }
+        let needs = Needs { data_center: new.spec.data_center.as_ref(), ..Needs::default() };
+        let pool = placement::choose_pool(&self.inventory, &self.zone(environment), &needs)?;
+        new.status.address = Some(placement::free_subnet(&self.inventory, pool)?.to_string());
+        pool.name().clone_into(&mut new.status.pool);
+        self.reserve(&mut new.status, Allocation::default(), None)
+    }
+
+    fn flow_rule(
+        &mut self,
+        new: &mut Object<FlowRuleSpec>,
+        _: Option<&Object<FlowRuleSpec>>,
+    ) -> Result<(), Problem> {
+        let environment = |field, name: &str| {
+            let environment = flow::resolve(&self.inventory, name).and(self.inventory.environment_of(name));
+            environment.ok_or_else(|| {
+                invalid(field, format!("{name} is not an environment, machine or external system"))
+            })
+        };
+        let (from, to) = (environment("spec.from", &new.spec.from)?, environment("spec.to", &new.spec.to)?);
+        if from.name() == to.name() {
+            return Err(invalid("spec.from", "traffic within an environment needs no rule".to_owned()));
+        }
+        new.status.from_uid.clone_from(&from.metadata.uid);
+        (new.status.from_zone, new.status.to_zone) = (from.spec.zone.clone(), to.spec.zone.clone());
+        Ok(())
+    }
+
+    fn external_system(
+        &mut self,
+        new: &mut Object<ExternalSystemSpec>,
+        _: Option<&Object<ExternalSystemSpec>>,
+    ) -> Result<(), Problem> {
+        match self
+            .inventory
+            .pools
+            .values()
+            .find(|pool| pool.spec.address_range.net().contains(&new.spec.address))
+        {
+            Some(pool) => Err(invalid("spec.address", format!("belongs to pool {}", pool.name()))),
+            None => Ok(()),
+        }
+    }
+
+    fn environment(
+        &mut self,
+        new: &mut Object<EnvironmentSpec>,
+        old: Option<&Object<EnvironmentSpec>>,
+    ) -> Result<(), Problem> {
+        if new.spec.expires_at.is_some_and(|expiry| expiry <= self.now) {
+            return Err(invalid("spec.expires_at", "is in the past".to_owned()));
+        }
+        let Some(name) = new.spec.template.as_ref().filter(|_| old.is_none()) else { return Ok(()) };
+        let unknown =
+            || invalid("spec.template", format!("{name} does not exist; see `dujiang get templates`"));
+        let template = self.inventory.templates.get(name).ok_or_else(unknown)?.spec.clone();
+        if new.spec.quota == Quota::default() {
+            new.spec.quota = template.quota;
+        }
+        self.inventory.insert(&new.to_document());
+        for (suffix, machine) in template.machines {
+            let (flavor, user_data) = (machine.flavor, machine.user_data);
+            let kind =
+                self.inventory.images.get(&machine.image).map(|image| image.spec.kind).unwrap_or_default();
+            let spec =
+                MachineSpec { flavor, image: Some(machine.image), kind, user_data, ..MachineSpec::default() };
+            self.create(format!("{}-{suffix}", new.name()), spec)?;
+        }
+        Ok(())
+    }
+
+    fn tenant(
+        &mut self,
+        new: &mut Object<TenantSpec>,
+        _: Option<&Object<TenantSpec>>,
+    ) -> Result<(), Problem> {
+        for (application, percent) in &new.spec.shares {
+            let others = self.inventory.tenants.values().filter(|other| other.name() != new.name());
+            let taken: u64 =
+                others.filter_map(|other| other.spec.shares.get(application)).map(|it| u64::from(*it)).sum();
+            if taken + u64::from(*percent) > 100 {
+                return Err(invalid(
+                    &format!("spec.shares.{application}"),
+                    format!("other tenants already pay {taken} %"),
+                ));
+            }
+        }
+        Ok(())
+    }
+
+    fn price_list(
+        &mut self,
+        new: &mut Object<PriceListSpec>,
+        _: Option<&Object<PriceListSpec>>,
+    ) -> Result<(), Problem> {
+        if new.spec.effective_from <= self.now && !self.inventory.price_lists.is_empty() {
+            return Err(invalid(
+                "spec.effective_from",
+                "must be in the future, because past usage keeps its price".to_owned(),
+            ));
+        }
+        Ok(())
+    }
+}

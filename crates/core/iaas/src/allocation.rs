@@ -1,0 +1,100 @@
+//! Amounts of CPU, memory and storage, and the quotas that limit them.
+
+use std::iter::Sum;
+use std::ops::Add;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// An amount of resources.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct Allocation {
+    /// Virtual CPUs.
+    pub cpu: u64,
+    /// Memory in MiB.
+    pub memory_mib: u64,
+    /// Root disks, volumes and snapshots in GiB.
+    pub storage_gib: u64,
+    /// Number of machines.
+    pub machines: u64,
+    /// Number of unit databases.
+    pub databases: u64,
+}
+
+impl Allocation {
+    /// Only storage.
+    pub fn storage(storage_gib: u64) -> Self {
+        Self { storage_gib, ..Self::default() }
+    }
+}
+
+impl Add for Allocation {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self {
+            cpu: self.cpu.saturating_add(other.cpu),
+            memory_mib: self.memory_mib.saturating_add(other.memory_mib),
+            storage_gib: self.storage_gib.saturating_add(other.storage_gib),
+            machines: self.machines.saturating_add(other.machines),
+            databases: self.databases.saturating_add(other.databases),
+        }
+    }
+}
+
+impl Sum for Allocation {
+    fn sum<I: Iterator<Item = Self>>(items: I) -> Self {
+        items.fold(Self::default(), Add::add)
+    }
+}
+
+/// Upper limits. An omitted limit leaves only those of the enclosing scopes.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Quota {
+    /// Virtual CPUs, including those of stopped machines.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cpu: Option<u64>,
+    /// Memory in MiB, including that of stopped machines.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub memory_mib: Option<u64>,
+    /// Root disks, volumes and snapshots in GiB.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub storage_gib: Option<u64>,
+    /// Number of machines.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub machines: Option<u64>,
+    /// Number of unit databases of the applications in which a tenant has a share.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub databases: Option<u64>,
+}
+
+impl Quota {
+    /// The limits that correspond to a pool's capacity.
+    pub fn of_capacity(capacity: Allocation) -> Self {
+        let Allocation { cpu, memory_mib, storage_gib, .. } = capacity;
+        Self {
+            cpu: Some(cpu),
+            memory_mib: Some(memory_mib),
+            storage_gib: Some(storage_gib),
+            ..Self::default()
+        }
+    }
+
+    /// Describes the first limit that a change exceeds. Usage that is above a lowered limit may stay or shrink.
+    pub fn violation(&self, before: Allocation, after: Allocation) -> Option<String> {
+        [
+            ("cpu", self.cpu, before.cpu, after.cpu),
+            ("memory_mib", self.memory_mib, before.memory_mib, after.memory_mib),
+            ("storage_gib", self.storage_gib, before.storage_gib, after.storage_gib),
+            ("machines", self.machines, before.machines, after.machines),
+            ("databases", self.databases, before.databases, after.databases),
+        ]
+        .into_iter()
+        .find_map(|(name, limit, before, after)| {
+            let limit = limit.filter(|limit| after > before && after > *limit)?;
+            Some(format!("{name}: {before} used, {} more requested, limit {limit}", after - before))
+        })
+    }
+}

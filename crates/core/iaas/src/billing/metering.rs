@@ -1,0 +1,194 @@
+//! Turns the state of resources into usage intervals, such that each second is recorded exactly once.
+//!
+//! An interval is stored when it opens and when it closes, and stays open in between. A restart or a change of leader
+//! therefore drops nothing. Times are seconds of the billing clock, which never goes back, so a resource's intervals
+//! cannot overlap.
+
+use std::collections::BTreeMap;
+
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::unit::UnitSpec;
+use dujiang_api::{Kind as _, tenancy};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+
+use crate::inventory::Inventory;
+use crate::kinds::Meter;
+
+/// The payer of the part of an application that no tenant has a share in. It is not a valid tenant name.
+pub const UNALLOCATED: &str = "_unallocated";
+
+/// Measured units by meter, without zeros.
+pub type Quantities = BTreeMap<Meter, u64>;
+
+/// A period in which a payer used constant quantities of one resource.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Interval {
+    /// A tenant, or [`UNALLOCATED`].
+    pub payer: String,
+    /// The resource's store key.
+    pub resource: String,
+    /// The resource's environment, or `applications/NAME`.
+    pub scope: String,
+    /// What was used.
+    pub quantities: Quantities,
+    /// The first second.
+    pub start: i64,
+    /// The second after the last; `None` while it is open.
+    pub end: Option<i64>,
+}
+
+impl Interval {
+    /// The store key prefix of all intervals.
+    pub const PREFIX: &str = "usage/";
+
+    /// Its store key.
+    pub fn key(&self) -> String {
+        format!("{}{}/{}/{}", Self::PREFIX, self.payer, self.resource, self.start)
+    }
+}
+
+/// The billing clock during one leader's term: the monotonic clock, anchored once to the wall clock.
+#[derive(Debug, Clone, Copy)]
+pub struct BillingClock {
+    anchor_ms: i64,
+}
+
+impl BillingClock {
+    /// Starts at the wall clock, or at the stored time of the previous term if the wall clock is behind that.
+    pub fn start(wall: Timestamp, stored_s: i64) -> Self {
+        Self { anchor_ms: wall.as_millisecond().max(stored_s.saturating_mul(1000)) }
+    }
+
+    /// The billing time in seconds, `elapsed_ms` after the start.
+    pub fn now(self, elapsed_ms: u64) -> i64 {
+        self.anchor_ms.saturating_add_unsigned(elapsed_ms) / 1000
+    }
+}
+
+/// The times of one scan.
+#[derive(Debug, Clone, Copy)]
+pub struct ScanTime {
+    /// The billing time of the previous scan. No change is dated before it.
+    pub previous: i64,
+    /// The billing time.
+    pub now: i64,
+    /// The wall clock, by which the timestamps in resources are converted.
+    pub wall: Timestamp,
+}
+
+/// The current usage of one resource by one payer.
+struct Usage {
+    scope: String,
+    quantities: Quantities,
+    /// When it last changed, if the resource records that.
+    since: Option<Timestamp>,
+}
+
+fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
+    let mut all = BTreeMap::new();
+    let mut add = |payer: &str, resource: String, scope: &str, quantities: &[(Meter, u64)], since| {
+        let quantities = quantities.iter().copied().filter(|(_, quantity)| *quantity > 0).collect();
+        all.insert((payer.to_owned(), resource), Usage { scope: scope.to_owned(), quantities, since });
+    };
+    for (plural, metadata, status) in inventory.workloads() {
+        let (name, deleted_at) = (&metadata.name, inventory.deleted_at(metadata));
+        let used = status.provisioned.filter(|_| deleted_at.is_none()).unwrap_or_default();
+        let quantities =
+            [(Meter::Cpu, used.cpu), (Meter::Memory, used.memory_mib), (Meter::Storage, used.storage_gib)];
+        let scope = tenancy::environment(name).unwrap_or_default();
+        add(
+            tenancy::tenant(name),
+            format!("{plural}/{name}"),
+            scope,
+            &quantities,
+            deleted_at.or(status.provisioned_at),
+        );
+    }
+    for (name, application) in &inventory.applications {
+        let shares = inventory
+            .tenants
+            .iter()
+            .filter_map(|(tenant, it)| Some((tenant.as_str(), *it.spec.shares.get(name)?)));
+        let mut shares: Vec<(&str, u64)> = shares.map(|(tenant, percent)| (tenant, percent.into())).collect();
+        shares.push((UNALLOCATED, 100_u64.saturating_sub(shares.iter().map(|(_, percent)| percent).sum())));
+        let (scope, spec) = (ApplicationSpec::key(name), &application.spec);
+        let instances = u64::from(spec.instances) * spec.data_centers.len() as u64;
+        for (payer, percent) in shares {
+            add(payer, scope.clone(), &scope, &[(Meter::Instance, instances * percent)], None);
+            for (unit_name, unit) in
+                inventory.units.iter().filter(|(_, unit)| unit.spec.application.as_str() == name)
+            {
+                let replicas = unit.spec.replicas.len() as u64;
+                add(payer, UnitSpec::key(unit_name), &scope, &[(Meter::Database, replicas * percent)], None);
+            }
+        }
+    }
+    all
+}
+
+/// The change of one resource's usage, which must be stored atomically.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Transition {
+    /// The interval that ends. It is empty if it ends in the second in which it began.
+    pub closed: Option<Interval>,
+    /// The interval that begins.
+    pub opened: Option<Interval>,
+}
+
+impl Transition {
+    /// The store writes: an interval to put under each key, or `None` to delete it.
+    pub fn writes(&self) -> BTreeMap<String, Option<&Interval>> {
+        let closed = self.closed.iter().map(|it| (it.key(), Some(it).filter(|it| it.end > Some(it.start))));
+        closed.chain(self.opened.iter().map(|it| (it.key(), Some(it)))).collect()
+    }
+}
+
+/// The open intervals, by payer and resource.
+#[derive(Debug, Default)]
+pub struct Metering(BTreeMap<(String, String), Interval>);
+
+impl Metering {
+    /// Resumes from the stored intervals.
+    pub fn resume(stored: impl IntoIterator<Item = Interval>) -> Self {
+        let open = stored.into_iter().filter(|interval| interval.end.is_none());
+        Self(open.map(|interval| ((interval.payer.clone(), interval.resource.clone()), interval)).collect())
+    }
+
+    /// Compares the open intervals with the inventory. If the result cannot be stored, resume from the store.
+    pub fn scan(&mut self, inventory: &Inventory, time: ScanTime) -> Vec<Transition> {
+        let mut current = current_usage(inventory);
+        for key in self.0.keys() {
+            // A purged resource was deleted at an unknown time after the previous scan.
+            let gone = || Usage {
+                scope: String::new(),
+                quantities: Quantities::new(),
+                since: Some(Timestamp::UNIX_EPOCH),
+            };
+            current.entry(key.clone()).or_insert_with(gone);
+        }
+        let mut transitions = Vec::new();
+        for (key, Usage { scope, quantities, since }) in current {
+            if self.0.get(&key).map_or(quantities.is_empty(), |open| open.quantities == quantities) {
+                continue;
+            }
+            let age = since.map_or(0, |since| time.wall.as_second() - since.as_second());
+            let at = (time.now - age).min(time.now).max(time.previous);
+            let closed = self.0.remove(&key).map(|open| Interval { end: Some(at), ..open });
+            let opened = (!quantities.is_empty()).then(|| {
+                let interval = Interval {
+                    payer: key.0.clone(),
+                    resource: key.1.clone(),
+                    scope,
+                    quantities,
+                    start: at,
+                    end: None,
+                };
+                self.0.insert(key, interval.clone());
+                interval
+            });
+            transitions.push(Transition { closed, opened });
+        }
+        transitions
+    }
+}

@@ -1,0 +1,55 @@
+//! Billing months and days, which are those of China Standard Time (UTC+8, no daylight saving time).
+
+use std::fmt;
+use std::ops::Range;
+use std::str::FromStr;
+
+use jiff::Timestamp;
+use jiff::civil::Date;
+use jiff::tz::Offset;
+
+const OFFSET: Offset = Offset::constant(8);
+const DAY_S: i64 = 86_400;
+
+/// The day that contains a Unix time.
+pub(super) fn day_of(second: i64) -> Date {
+    OFFSET.to_datetime(Timestamp::from_second(second).unwrap_or_default()).date()
+}
+
+/// The Unix time at which the day after `second` begins.
+pub(super) fn next_midnight(second: i64) -> i64 {
+    second + DAY_S - (second + i64::from(OFFSET.seconds())).rem_euclid(DAY_S)
+}
+
+/// A calendar month, written `2026-11`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Month(Date);
+
+impl Month {
+    /// The month that contains a Unix time.
+    pub fn of(second: i64) -> Self {
+        Self(day_of(second).first_of_month())
+    }
+
+    /// Its Unix times.
+    pub fn seconds(self) -> Range<i64> {
+        let start = OFFSET.to_timestamp(self.0.into()).unwrap_or_default().as_second();
+        start..start + i64::from(self.0.days_in_month()) * DAY_S
+    }
+}
+
+impl fmt::Display for Month {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:04}-{:02}", self.0.year(), self.0.month())
+    }
+}
+
+impl FromStr for Month {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let date =
+            format!("{text}-01").parse::<Date>().ok().filter(|date| (2000..3000).contains(&date.year()));
+        date.map(Self).ok_or_else(|| format!("{text:?} is not a month such as 2026-11"))
+    }
+}

@@ -1,0 +1,224 @@
+//! Prices usage intervals: charges, cost reports, estimates and invoices.
+//!
+//! The cost of a period is the difference of a cumulative function at its ends. Costs are therefore exactly additive: any
+//! split of a period, or of a quantity among tenants, sums to the whole. Only invoice lines are rounded.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+use std::sync::Arc;
+
+use dujiang_api::Object;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::metering::{Interval, UNALLOCATED};
+use super::month::{Month, day_of, next_midnight};
+use crate::allocation::Allocation;
+use crate::inventory::Table;
+use crate::kinds::{AdjustmentSpec, InvoiceLine, InvoiceSpec, Meter, PriceListSpec};
+use crate::money::{Decimal, Money};
+
+const HOUR_S: i128 = 3600;
+/// The average length of a month, for estimates.
+const MONTH_HOURS: i128 = 730;
+
+/// The use of one meter in one period at one price.
+#[derive(Debug, Clone)]
+pub struct Charge<'a> {
+    /// The interval that it is part of.
+    pub interval: &'a Interval,
+    /// The meter.
+    pub meter: Meter,
+    /// The price list.
+    pub price_list: &'a Object<PriceListSpec>,
+    /// The period, in Unix time.
+    pub period: Range<i64>,
+    units: i128,
+}
+
+impl Charge<'_> {
+    /// The hourly price.
+    pub fn price(&self) -> Decimal {
+        self.price_list.spec.prices.get(&self.meter).copied().unwrap_or_default()
+    }
+
+    /// The usage in priced units, such as GiB-hours.
+    pub fn quantity(&self) -> Decimal {
+        self.at_rate(Decimal::ONE, &self.period)
+    }
+
+    /// The unrounded cost.
+    pub fn cost(&self) -> Decimal {
+        self.at_rate(self.price(), &self.period)
+    }
+
+    fn at_rate(&self, hourly: Decimal, period: &Range<i64>) -> Decimal {
+        let cumulative = |second: i64| hourly.0 * i128::from(second) / (HOUR_S * self.meter.divisor());
+        Decimal(self.units * (cumulative(period.end) - cumulative(period.start)))
+    }
+}
+
+/// The price lists in the order in which they take effect. Usage before the first is free.
+#[derive(Debug, Clone)]
+pub struct Tariff(Vec<Arc<Object<PriceListSpec>>>);
+
+impl Tariff {
+    /// Orders price lists.
+    pub fn new(lists: &Table<PriceListSpec>) -> Self {
+        let mut lists: Vec<_> = lists.values().cloned().collect();
+        lists.sort_by_key(|list| list.spec.effective_from);
+        Self(lists)
+    }
+
+    /// The currency; empty without a price list.
+    pub fn currency(&self) -> &str {
+        self.0.first().map_or("", |list| &list.spec.currency)
+    }
+
+    /// The charges of an interval within a window, which must end no later than the billing clock.
+    pub fn charges<'a>(
+        &'a self,
+        interval: &'a Interval,
+        window: &Range<i64>,
+    ) -> impl Iterator<Item = Charge<'a>> + use<'a> {
+        let (start, end) =
+            (interval.start.max(window.start), interval.end.unwrap_or(i64::MAX).min(window.end));
+        self.0.iter().enumerate().flat_map(move |(index, list)| {
+            let until = self.0.get(index + 1).map_or(i64::MAX, |next| next.spec.effective_from.as_second());
+            let period = start.max(list.spec.effective_from.as_second())..end.min(until);
+            let charges = interval.quantities.iter().map(move |(&meter, &units)| Charge {
+                interval,
+                meter,
+                price_list: list,
+                period: period.clone(),
+                units: units.into(),
+            });
+            charges.filter(|charge| !charge.period.is_empty())
+        })
+    }
+
+    /// Sums the costs of intervals within a window.
+    pub fn report(&self, intervals: &[Interval], window: &Range<i64>) -> CostReport {
+        let time = |second| Timestamp::from_second(second).unwrap_or_default();
+        let (from, to, currency) = (time(window.start), time(window.end), self.currency().to_owned());
+        let mut report = CostReport { from, to, currency, ..CostReport::default() };
+        let mut days: BTreeMap<i64, BTreeMap<Meter, Decimal>> = BTreeMap::new();
+        for charge in intervals.iter().flat_map(|interval| self.charges(interval, window)) {
+            let (Interval { payer, scope, .. }, cost) = (charge.interval, charge.cost());
+            report.total += cost;
+            if payer == UNALLOCATED {
+                report.unallocated += cost;
+            } else {
+                *report.tenants.entry(payer.clone()).or_default() += cost;
+            }
+            *report.scopes.entry(scope.clone()).or_default() += cost;
+            *report.meters.entry(charge.meter).or_default() += cost;
+            let (mut start, price) = (charge.period.start, charge.price());
+            while start < charge.period.end {
+                let midnight = next_midnight(start);
+                let cost = charge.at_rate(price, &(start..midnight.min(charge.period.end)));
+                *days.entry(midnight).or_default().entry(charge.meter).or_default() += cost;
+                start = midnight;
+            }
+        }
+        report.days =
+            days.into_iter().map(|(midnight, costs)| (day_of(midnight - 1).to_string(), costs)).collect();
+        report
+    }
+
+    /// The cost of running `allocation` at the prices in effect; `None` if there are none.
+    pub fn estimate(&self, allocation: Allocation, now: Timestamp) -> Option<Estimate> {
+        let list = self.0.iter().rfind(|list| list.spec.effective_from <= now)?;
+        let quantities = [
+            (Meter::Cpu, allocation.cpu),
+            (Meter::Memory, allocation.memory_mib),
+            (Meter::Storage, allocation.storage_gib),
+        ];
+        let cost = |(meter, units): (Meter, u64)| {
+            Some(Decimal(list.spec.prices.get(&meter)?.0 * i128::from(units) / meter.divisor()))
+        };
+        let hourly: Decimal = quantities.into_iter().filter_map(cost).sum();
+        let (currency, price_list) = (list.spec.currency.clone(), list.name().to_owned());
+        Some(Estimate { currency, price_list, hourly, monthly: Decimal(hourly.0 * MONTH_HOURS).round() })
+    }
+
+    /// The invoice for one tenant's intervals in a month that has ended; `None` if there is nothing to bill.
+    pub fn invoice(
+        &self,
+        intervals: &[Interval],
+        month: Month,
+        adjustments: BTreeMap<String, AdjustmentSpec>,
+    ) -> Option<InvoiceSpec> {
+        let (mut sums, window) = (BTreeMap::new(), month.seconds());
+        for charge in intervals.iter().flat_map(|interval| self.charges(interval, &window)) {
+            let key =
+                (charge.interval.scope.as_str(), charge.meter, charge.price_list.name(), charge.price());
+            // Whole unit-seconds keep the sum exact, so that the amount can be recomputed.
+            *sums.entry(key).or_insert(0) +=
+                charge.units * i128::from(charge.period.end - charge.period.start);
+        }
+        let line =
+            |((scope, meter, price_list, price), unit_seconds): ((&str, Meter, &str, Decimal), i128)| {
+                let times = |rate: Decimal| Decimal(rate.0 * unit_seconds / (HOUR_S * meter.divisor()));
+                let (scope, price_list) = (scope.to_owned(), price_list.to_owned());
+                InvoiceLine {
+                    scope,
+                    meter,
+                    price_list,
+                    quantity: times(Decimal::ONE),
+                    price,
+                    amount: times(price).round(),
+                }
+            };
+        let lines: Vec<InvoiceLine> = sums.into_iter().map(line).collect();
+        let total =
+            lines.iter().map(|line| line.amount).chain(adjustments.values().map(|it| it.amount)).sum();
+        let (month, currency) = (month.to_string(), self.currency().to_owned());
+        (!lines.is_empty() || !adjustments.is_empty()).then_some(InvoiceSpec {
+            month,
+            currency,
+            lines,
+            adjustments,
+            total,
+        })
+    }
+}
+
+/// The unrounded usage costs of a period. Each breakdown sums to the total.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CostReport {
+    /// The start of the period.
+    #[schema(value_type = String, format = DateTime)]
+    pub from: Timestamp,
+    /// The end of the period, exclusive.
+    #[schema(value_type = String, format = DateTime)]
+    pub to: Timestamp,
+    /// The currency; empty if there is no price list.
+    pub currency: String,
+    /// The total.
+    pub total: Decimal,
+    /// By tenant.
+    pub tenants: BTreeMap<String, Decimal>,
+    /// The part of shared applications that no tenant pays for, which completes `tenants`.
+    pub unallocated: Decimal,
+    /// By environment, or by `applications/NAME`.
+    pub scopes: BTreeMap<String, Decimal>,
+    /// By meter.
+    pub meters: BTreeMap<Meter, Decimal>,
+    /// By day in UTC+8, and meter.
+    pub days: BTreeMap<String, BTreeMap<Meter, Decimal>>,
+}
+
+/// The expected cost of a resource.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Estimate {
+    /// The currency.
+    pub currency: String,
+    /// The price list in effect.
+    pub price_list: String,
+    /// The cost of one hour.
+    pub hourly: Decimal,
+    /// The cost of 730 hours.
+    pub monthly: Money,
+}

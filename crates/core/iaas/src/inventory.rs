@@ -1,0 +1,190 @@
+//! The decoded resources of the cloud, and the totals and lifetimes that follow from them.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::unit::UnitSpec;
+use dujiang_api::{Document, Kind, Object, ObjectMeta, tenancy};
+use jiff::{SignedDuration, Timestamp};
+
+use crate::allocation::{Allocation, Quota};
+use crate::kinds::{
+    EnvironmentSpec, ExternalSystemSpec, FlavorSpec, FlowRuleSpec, ImageSpec, MachineSpec, NetworkSpec,
+    PoolSpec, PriceListSpec, ProjectSpec, ProvisionStatus, SnapshotSpec, TemplateSpec, TenantSpec,
+    VolumeSpec, ZoneSpec,
+};
+
+/// Resources by name.
+pub type Table<K> = BTreeMap<String, Arc<Object<K>>>;
+
+macro_rules! inventory {
+    ($($field:ident: $kind:ty,)*) => {
+        /// All resources that quotas, placement, flow policy and metering depend on. Corrupt ones are left out.
+        #[derive(Debug, Clone, Default)]
+        pub struct Inventory {
+            $(#[doc = concat!("The ", stringify!($field), ".")] pub $field: Table<$kind>,)*
+        }
+
+        impl Inventory {
+            /// The plurals of its kinds.
+            pub const KINDS: &'static [&'static str] = &[$(<$kind>::PLURAL,)*];
+
+            /// Adds or replaces a resource. Ignores other kinds.
+            pub fn insert(&mut self, document: &Document) {
+                $(if document.kind == <$kind>::KIND && let Ok(resource) = document.typed::<$kind>() {
+                    self.$field.insert(document.name().to_owned(), Arc::new(resource));
+                })*
+            }
+
+            /// Replaces a resource, or removes it if there is no document.
+            pub fn update(&mut self, plural: &str, name: &str, document: Option<&Document>) {
+                $(if plural == <$kind>::PLURAL {
+                    self.$field.remove(name);
+                })*
+                if let Some(document) = document {
+                    self.insert(document);
+                }
+            }
+        }
+    };
+}
+
+inventory! {
+    zones: ZoneSpec,
+    flavors: FlavorSpec,
+    images: ImageSpec,
+    templates: TemplateSpec,
+    price_lists: PriceListSpec,
+    pools: PoolSpec,
+    tenants: TenantSpec,
+    projects: ProjectSpec,
+    environments: EnvironmentSpec,
+    networks: NetworkSpec,
+    machines: MachineSpec,
+    volumes: VolumeSpec,
+    snapshots: SnapshotSpec,
+    external_systems: ExternalSystemSpec,
+    flow_rules: FlowRuleSpec,
+    applications: ApplicationSpec,
+    units: UnitSpec,
+}
+
+/// The resources of a table that lie within a scope.
+pub fn within<'a, K: Kind>(
+    table: &'a Table<K>,
+    scope: &str,
+) -> impl Iterator<Item = &'a Object<K>> + use<'a, K> {
+    // '.' is the character after '-'.
+    table.range(format!("{scope}-")..format!("{scope}.")).map(|(_, resource)| &**resource)
+}
+
+impl Inventory {
+    /// Decodes documents.
+    pub fn of(documents: &[Document]) -> Self {
+        let mut inventory = Self::default();
+        for document in documents {
+            inventory.insert(document);
+        }
+        inventory
+    }
+
+    /// The environment that a name is or lies within.
+    pub fn environment_of(&self, name: &str) -> Option<&Object<EnvironmentSpec>> {
+        self.environments.get(tenancy::environment(name)?).map(AsRef::as_ref)
+    }
+
+    /// The zone of that environment.
+    pub fn zone_of(&self, name: &str) -> Option<&Object<ZoneSpec>> {
+        self.zones.get(&self.environment_of(name)?.spec.zone).map(AsRef::as_ref)
+    }
+
+    /// When a resource or its environment was deleted.
+    pub fn deleted_at(&self, metadata: &ObjectMeta) -> Option<Timestamp> {
+        let environment =
+            self.environment_of(&metadata.name).and_then(|environment| environment.metadata.deleted_at);
+        metadata.deleted_at.into_iter().chain(environment).min()
+    }
+
+    /// Whether neither the resource nor its environment is deleted.
+    pub fn is_live(&self, metadata: &ObjectMeta) -> bool {
+        self.deleted_at(metadata).is_none()
+    }
+
+    /// When the retention period of a deleted resource ends. `None` also if its zone is unknown.
+    pub fn purge_at(&self, metadata: &ObjectMeta) -> Option<Timestamp> {
+        let retention = SignedDuration::from_hours(self.zone_of(&metadata.name)?.spec.retention_hours.into());
+        self.deleted_at(metadata)?.checked_add(retention).ok()
+    }
+
+    /// The plural, metadata and status of every machine, volume and snapshot.
+    pub fn workloads(&self) -> impl Iterator<Item = (&'static str, &ObjectMeta, &ProvisionStatus)> {
+        fn rows<K>(table: &Table<K>) -> impl Iterator<Item = (&'static str, &ObjectMeta, &ProvisionStatus)>
+        where
+            K: Kind<Status = ProvisionStatus>,
+        {
+            table.values().map(|resource| (K::PLURAL, &resource.metadata, &resource.status))
+        }
+        rows(&self.machines).chain(rows(&self.volumes)).chain(rows(&self.snapshots))
+    }
+
+    /// The metadata and status of a machine, volume or snapshot.
+    pub fn workload(&self, plural: &str, name: &str) -> Option<(&ObjectMeta, &ProvisionStatus)> {
+        match plural {
+            MachineSpec::PLURAL => self.machines.get(name).map(|it| (&it.metadata, &it.status)),
+            VolumeSpec::PLURAL => self.volumes.get(name).map(|it| (&it.metadata, &it.status)),
+            SnapshotSpec::PLURAL => self.snapshots.get(name).map(|it| (&it.metadata, &it.status)),
+            _ => None,
+        }
+    }
+
+    /// The metadata of everything that lies within a scope's environments.
+    pub fn contents(&self, scope: &str) -> Vec<&ObjectMeta> {
+        let mut all: Vec<_> = within(&self.machines, scope).map(|it| &it.metadata).collect();
+        all.extend(within(&self.volumes, scope).map(|it| &it.metadata));
+        all.extend(within(&self.snapshots, scope).map(|it| &it.metadata));
+        all.extend(within(&self.networks, scope).map(|it| &it.metadata));
+        all.extend(within(&self.external_systems, scope).map(|it| &it.metadata));
+        all.extend(within(&self.flow_rules, scope).map(|it| &it.metadata));
+        all
+    }
+
+    /// What counts toward a scope's quota. Deleted resources count until they are purged, because they can be restored.
+    pub fn used(&self, scope: &str) -> Allocation {
+        let shares = self.tenants.get(scope).map(|tenant| &tenant.spec.shares);
+        let is_shared = |application: &str| shares.is_some_and(|shares| shares.contains_key(application));
+        let databases =
+            self.units.values().filter(|unit| is_shared(unit.spec.application.as_str())).count() as u64;
+        let machines = within(&self.machines, scope).map(|it| it.status.requested);
+        let volumes = within(&self.volumes, scope).map(|it| it.status.requested);
+        let snapshots = within(&self.snapshots, scope).map(|it| it.status.requested);
+        machines
+            .chain(volumes)
+            .chain(snapshots)
+            .chain([Allocation { databases, ..Allocation::default() }])
+            .sum()
+    }
+
+    /// The quota of a tenant, project or environment.
+    pub fn quota(&self, scope: &str) -> Quota {
+        let tenant = self.tenants.get(scope).map(|it| it.spec.quota);
+        let project = self.projects.get(scope).map(|it| it.spec.quota);
+        tenant.or(project).or(self.environments.get(scope).map(|it| it.spec.quota)).unwrap_or_default()
+    }
+
+    /// What is requested of a pool. Each resource counts once, in the pool that its record names.
+    pub fn allocated(&self, pool: &str) -> Allocation {
+        self.workloads()
+            .filter(|(_, _, status)| status.pool == pool)
+            .map(|(_, _, status)| status.requested)
+            .sum()
+    }
+
+    /// The volumes that a machine should mount.
+    pub fn attached_volumes<'a>(&'a self, machine: &'a str) -> impl Iterator<Item = &'a Object<VolumeSpec>> {
+        let environment = tenancy::environment(machine).unwrap_or_default();
+        within(&self.volumes, environment).filter(move |volume| {
+            volume.spec.machine() == Some(machine) && volume.metadata.deleted_at.is_none()
+        })
+    }
+}

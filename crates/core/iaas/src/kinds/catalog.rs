@@ -1,0 +1,224 @@
+//! The catalog: zones, and the flavors, images and environment templates that they offer.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dujiang_api::platform::Empty;
+use dujiang_api::{AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::provision::{DISK_GIB_MAX, validate_text, validate_unchanged};
+use crate::allocation::{Allocation, Quota};
+
+/// The names that a zone can have.
+pub const ZONES: [&str; 3] = ["dev-test", "dmz", "internal"];
+
+/// A security zone, which spans data centers: `dev-test`, `dmz` or `internal`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ZoneSpec {
+    /// Whether changes need four-eyes approval. Starting, stopping and taking snapshots never do.
+    pub approval: bool,
+    /// The flavors that machines may have.
+    #[serde(default)]
+    pub flavors: BTreeSet<String>,
+    /// The images that machines may be created from.
+    #[serde(default)]
+    pub images: BTreeSet<String>,
+    /// Hours for which deleted machines, volumes and snapshots remain restorable.
+    #[serde(default = "default_retention_hours")]
+    pub retention_hours: u16,
+}
+
+fn default_retention_hours() -> u16 {
+    7 * 24
+}
+
+impl Kind for ZoneSpec {
+    type Status = Empty;
+
+    const KIND: &'static str = "Zone";
+    const PLURAL: &'static str = "zones";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Approval", "/spec/approval"),
+        ("Flavors", "/spec/flavors"),
+        ("Images", "/spec/images"),
+        ("Retention hours", "/spec/retention_hours"),
+    ];
+    const RELATED: &'static [&'static str] = &[FlavorSpec::PLURAL, ImageSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::Catalog;
+
+    fn initial_status(&self, _: Timestamp) -> Empty {
+        Empty {}
+    }
+
+    fn validate(new: &Object<Self>, _: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+        errors.require(
+            ZONES.contains(&new.name()),
+            "metadata.name",
+            format!("must be one of {}", ZONES.join(", ")),
+        );
+    }
+
+    fn references(zone: &Object<Self>) -> Vec<Reference> {
+        let flavors = zone.spec.flavors.iter().map(|name| Reference::to::<FlavorSpec>("spec.flavors", name));
+        flavors
+            .chain(zone.spec.images.iter().map(|name| Reference::to::<ImageSpec>("spec.images", name)))
+            .collect()
+    }
+}
+
+/// A machine size. It cannot change.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct FlavorSpec {
+    /// Virtual CPUs.
+    pub cpu: u64,
+    /// Memory in MiB.
+    pub memory_mib: u64,
+    /// Size of the root disk in GiB.
+    pub disk_gib: u64,
+}
+
+impl FlavorSpec {
+    /// The resources of one machine.
+    pub fn allocation(&self) -> Allocation {
+        Allocation {
+            cpu: self.cpu,
+            memory_mib: self.memory_mib,
+            storage_gib: self.disk_gib,
+            machines: 1,
+            databases: 0,
+        }
+    }
+}
+
+impl Kind for FlavorSpec {
+    type Status = Empty;
+
+    const KIND: &'static str = "Flavor";
+    const PLURAL: &'static str = "flavors";
+    const COLUMNS: &'static [(&'static str, &'static str)] =
+        &[("CPU", "/spec/cpu"), ("Memory MiB", "/spec/memory_mib"), ("Disk GiB", "/spec/disk_gib")];
+    const ACCESS: AccessClass = AccessClass::Catalog;
+
+    fn initial_status(&self, _: Timestamp) -> Empty {
+        Empty {}
+    }
+
+    fn validate(new: &Object<Self>, old: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+        errors.range("spec.cpu", new.spec.cpu, 1..=1024);
+        errors.range("spec.memory_mib", new.spec.memory_mib, 32..=16 << 20);
+        errors.range("spec.disk_gib", new.spec.disk_gib, 1..=DISK_GIB_MAX);
+        validate_unchanged("spec", &new.spec, old.map(|old| &old.spec), errors);
+    }
+}
+
+/// How a machine is isolated.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum MachineType {
+    /// An unprivileged system container.
+    #[default]
+    Container,
+    /// A virtual machine, which needs KVM.
+    VirtualMachine,
+}
+
+/// An operating system image. `dujiang image upload` supplies its content.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ImageSpec {
+    /// Text for the catalog.
+    #[serde(default)]
+    pub description: String,
+    /// The type of machine that it boots.
+    #[serde(default, rename = "type")]
+    pub kind: MachineType,
+}
+
+/// The status of an image.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ImageStatus {
+    /// The engine's fingerprint of the content, for each pool that has it.
+    pub pools: BTreeMap<String, String>,
+}
+
+impl Kind for ImageSpec {
+    type Status = ImageStatus;
+
+    const KIND: &'static str = "Image";
+    const PLURAL: &'static str = "images";
+    const COLUMNS: &'static [(&'static str, &'static str)] =
+        &[("Type", "/spec/type"), ("Description", "/spec/description")];
+    const ACCESS: AccessClass = AccessClass::Catalog;
+    const HOLDS_DATA: bool = true;
+
+    fn initial_status(&self, _: Timestamp) -> ImageStatus {
+        ImageStatus::default()
+    }
+
+    fn validate(new: &Object<Self>, old: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+        validate_text("spec.description", &new.spec.description, errors);
+        validate_unchanged("spec.type", &new.spec.kind, old.map(|old| &old.spec.kind), errors);
+    }
+}
+
+/// The defaults and initial machines of an environment.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TemplateSpec {
+    /// Text for the catalog.
+    #[serde(default)]
+    pub description: String,
+    /// The quota of an environment that sets none.
+    #[serde(default)]
+    pub quota: Quota,
+    /// The machines to create, by the last part of their names.
+    #[serde(default)]
+    pub machines: BTreeMap<String, TemplateMachine>,
+}
+
+/// A machine of a template.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct TemplateMachine {
+    /// Its flavor.
+    pub flavor: String,
+    /// Its image.
+    pub image: String,
+    /// cloud-init user data.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub user_data: String,
+}
+
+impl Kind for TemplateSpec {
+    type Status = Empty;
+
+    const KIND: &'static str = "Template";
+    const PLURAL: &'static str = "templates";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[("Description", "/spec/description")];
+    const RELATED: &'static [&'static str] = &[FlavorSpec::PLURAL, ImageSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::Catalog;
+
+    fn initial_status(&self, _: Timestamp) -> Empty {
+        Empty {}
+    }
+
+    fn validate(new: &Object<Self>, _: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+        validate_text("spec.description", &new.spec.description, errors);
+        // All machines are created in the environment's transaction.
+        errors.length("spec.machines", new.spec.machines.len(), 0..=20);
+    }
+
+    fn references(template: &Object<Self>) -> Vec<Reference> {
+        let references = |machine: &TemplateMachine| {
+            [
+                Reference::to::<FlavorSpec>("spec.machines", &machine.flavor),
+                Reference::to::<ImageSpec>("spec.machines", &machine.image),
+            ]
+        };
+        template.spec.machines.values().flat_map(references).collect()
+    }
+}

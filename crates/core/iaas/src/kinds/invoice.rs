@@ -1,0 +1,233 @@
+//! Price lists, invoices and their corrections. None of them changes once it applies.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use dujiang_api::platform::Empty;
+use dujiang_api::{AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, tenancy};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::provision::{validate_text, validate_unchanged};
+use super::scopes::TenantSpec;
+use crate::money::{Decimal, Money};
+
+/// The maximum hourly price, which keeps rating within 128 bits.
+const PRICE_MAX: Decimal = Decimal(1_000_000 * Decimal::ONE.0);
+
+/// Something that is billed per second.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Meter {
+    /// Virtual CPUs of running machines.
+    Cpu,
+    /// Memory of running machines; measured in MiB and priced per GiB.
+    Memory,
+    /// GiB of root disks, volumes and snapshots.
+    Storage,
+    /// Application instances; measured in percent, because tenants share them.
+    Instance,
+    /// Database replicas; measured in percent.
+    Database,
+}
+
+impl Meter {
+    /// Every meter.
+    pub const ALL: [Self; 5] = [Self::Cpu, Self::Memory, Self::Storage, Self::Instance, Self::Database];
+
+    /// The number of measured units in one priced unit.
+    pub fn divisor(self) -> i128 {
+        match self {
+            Self::Cpu | Self::Storage => 1,
+            Self::Memory => 1024,
+            Self::Instance | Self::Database => 100,
+        }
+    }
+
+    /// The priced unit, in the format of FOCUS.
+    pub fn unit(self) -> &'static str {
+        match self {
+            Self::Cpu => "vCPU-Hours",
+            Self::Memory | Self::Storage => "GiB-Hours",
+            Self::Instance => "Instance-Hours",
+            Self::Database => "Replica-Hours",
+        }
+    }
+}
+
+impl fmt::Display for Meter {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.pad(&format!("{self:?}").to_lowercase())
+    }
+}
+
+/// Hourly prices from one instant until the next price list. To change a price, add a list.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PriceListSpec {
+    /// When it takes effect. Only the first list may start in the past.
+    #[schema(value_type = String, format = DateTime)]
+    pub effective_from: Timestamp,
+    /// An ISO 4217 code of a currency with two decimal places; the same in all lists.
+    pub currency: String,
+    /// The price of one hour of each meter.
+    pub prices: BTreeMap<Meter, Decimal>,
+}
+
+impl Kind for PriceListSpec {
+    type Status = Empty;
+
+    const KIND: &'static str = "PriceList";
+    const PLURAL: &'static str = "pricelists";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Effective from", "/spec/effective_from"),
+        ("Currency", "/spec/currency"),
+        ("Hourly prices", "/spec/prices"),
+    ];
+    const RELATED: &'static [&'static str] = &[Self::PLURAL];
+    const ACCESS: AccessClass = AccessClass::Catalog;
+
+    fn initial_status(&self, _: Timestamp) -> Empty {
+        Empty {}
+    }
+
+    fn validate(
+        new: &Object<Self>,
+        old: Option<&Object<Self>>,
+        others: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
+        let Self { effective_from, currency, prices } = &new.spec;
+        validate_unchanged("spec", &new.spec, old.map(|old| &old.spec), errors);
+        let is_code = currency.len() == 3 && currency.bytes().all(|b| b.is_ascii_uppercase());
+        errors.require(is_code, "spec.currency", "must be a three-letter ISO 4217 code");
+        for meter in Meter::ALL {
+            let is_valid = prices.get(&meter).is_some_and(|price| (Decimal(0)..=PRICE_MAX).contains(price));
+            errors.require(
+                is_valid,
+                &format!("spec.prices.{meter}"),
+                format!("must be between 0 and {PRICE_MAX}"),
+            );
+        }
+        for other in others.list::<Self>() {
+            let message = format!("must be {}, as in {}", other.spec.currency, other.name());
+            errors.require(other.spec.currency == *currency, "spec.currency", message);
+            let is_distinct = other.spec.effective_from.as_second() != effective_from.as_second();
+            errors.require(is_distinct, "spec.effective_from", format!("is the same as in {}", other.name()));
+        }
+    }
+}
+
+/// A tenant's bill for one month, named `TENANT-YYYY-MM`. The platform issues it, and it cannot be changed or deleted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct InvoiceSpec {
+    /// The month, such as `2026-11`, in UTC+8.
+    pub month: String,
+    /// The currency of all amounts.
+    pub currency: String,
+    /// Usage by scope, meter and price list.
+    pub lines: Vec<InvoiceLine>,
+    /// Corrections of earlier invoices, by the name of their `Adjustment`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub adjustments: BTreeMap<String, AdjustmentSpec>,
+    /// The sum of the lines and adjustments.
+    pub total: Money,
+}
+
+/// The usage of one meter at one price.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct InvoiceLine {
+    /// The environment, or `applications/NAME` for a share of an application.
+    pub scope: String,
+    /// What was measured.
+    pub meter: Meter,
+    /// The price list.
+    pub price_list: String,
+    /// The usage in priced units, such as GiB-hours.
+    pub quantity: Decimal,
+    /// The price of one unit.
+    pub price: Decimal,
+    /// Quantity times price, rounded half up.
+    pub amount: Money,
+}
+
+impl Kind for InvoiceSpec {
+    type Status = Empty;
+
+    const KIND: &'static str = "Invoice";
+    const PLURAL: &'static str = "invoices";
+    const COLUMNS: &'static [(&'static str, &'static str)] =
+        &[("Month", "/spec/month"), ("Total", "/spec/total"), ("Currency", "/spec/currency")];
+    const RELATED: &'static [&'static str] = &[TenantSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::TenantAccount;
+    const WRITABLE: bool = false;
+
+    fn initial_status(&self, _: Timestamp) -> Empty {
+        Empty {}
+    }
+
+    fn references(invoice: &Object<Self>) -> Vec<Reference> {
+        vec![Reference::to::<TenantSpec>("metadata.name", tenancy::tenant(invoice.name()))]
+    }
+
+    fn check_deletion(invoice: &Object<Self>) -> Result<(), String> {
+        Err(format!("{} is an invoice and cannot be deleted; correct it with an Adjustment", invoice.name()))
+    }
+}
+
+/// A correction of an invoice, named `INVOICE-NAME`. It becomes a line of the tenant's next invoice.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AdjustmentSpec {
+    /// The invoice to correct.
+    pub invoice: String,
+    /// The amount to add; negative for a credit.
+    pub amount: Money,
+    /// The reason, which appears on the invoice.
+    pub reason: String,
+}
+
+/// The status of an adjustment.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct AdjustmentStatus {
+    /// The invoice that includes it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub billed_in: Option<String>,
+}
+
+impl Kind for AdjustmentSpec {
+    type Status = AdjustmentStatus;
+
+    const KIND: &'static str = "Adjustment";
+    const PLURAL: &'static str = "adjustments";
+    const COLUMNS: &'static [(&'static str, &'static str)] =
+        &[("Amount", "/spec/amount"), ("Billed in", "/status/billed_in"), ("Reason", "/spec/reason")];
+    const RELATED: &'static [&'static str] = &[InvoiceSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::TenantAccount;
+
+    fn initial_status(&self, _: Timestamp) -> AdjustmentStatus {
+        AdjustmentStatus::default()
+    }
+
+    fn validate(new: &Object<Self>, old: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+        let message = format!("must start with {}-", new.spec.invoice);
+        errors.require(tenancy::is_within(new.name(), &new.spec.invoice), "metadata.name", message);
+        validate_text("spec.reason", &new.spec.reason, errors);
+        errors.require(!new.spec.reason.trim().is_empty(), "spec.reason", "must not be empty");
+        validate_unchanged("spec", &new.spec, old.map(|old| &old.spec), errors);
+    }
+
+    fn references(adjustment: &Object<Self>) -> Vec<Reference> {
+        vec![Reference::to::<InvoiceSpec>("spec.invoice", &adjustment.spec.invoice)]
+    }
+
+    fn check_deletion(adjustment: &Object<Self>) -> Result<(), String> {
+        let invoice = adjustment.status.billed_in.as_ref();
+        invoice.map_or(Ok(()), |invoice| {
+            Err(format!("it is part of {invoice}; reverse it with another Adjustment"))
+        })
+    }
+}

@@ -1,0 +1,125 @@
+//! Machines: system containers and virtual machines.
+
+use dujiang_api::{AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, tenancy};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::catalog::{FlavorSpec, MachineType};
+use super::provision::{
+    ProvisionStatus, validate_in_environment, validate_sibling, validate_text, validate_unchanged,
+};
+use super::scopes::EnvironmentSpec;
+
+/// The last part of the name of the network that machines use by default.
+const DEFAULT_NETWORK: &str = "default";
+const USER_DATA_BYTES_MAX: usize = 16 << 10;
+const SSH_KEY_BYTES_MAX: usize = 2 << 10;
+
+/// The desired power state of a machine.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Power {
+    /// Started, also after a shutdown from within.
+    #[default]
+    Running,
+    /// Stopped. Only its disk is billed.
+    Stopped,
+}
+
+/// A system container or virtual machine, named `TENANT-PROJECT-ENV-NAME`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MachineSpec {
+    /// Its size. A change resizes it; the disk cannot shrink.
+    pub flavor: String,
+    /// The image that it is created from. Without one, it waits for the disk that `dujiang machine import` uploads.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<String>,
+    /// Container or virtual machine.
+    #[serde(default, rename = "type")]
+    pub kind: MachineType,
+    /// Whether it runs.
+    #[serde(default)]
+    pub power: Power,
+    /// Its network. By default `TENANT-PROJECT-ENV-default`, which is created if it does not exist.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub network: Option<String>,
+    /// OpenSSH public keys, which cloud-init installs at the first boot.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub ssh_keys: Vec<String>,
+    /// cloud-init user data. It is stored and audited in plain text, so it must hold no secrets.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub user_data: String,
+    /// The machines of an environment with the same value never share a host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub anti_affinity: Option<String>,
+}
+
+/// The name of a machine's network.
+pub fn network_of(machine: &Object<MachineSpec>) -> String {
+    let environment = tenancy::environment(machine.name()).unwrap_or_default();
+    machine.spec.network.clone().unwrap_or_else(|| format!("{environment}-{DEFAULT_NETWORK}"))
+}
+
+impl Kind for MachineSpec {
+    type Status = ProvisionStatus;
+
+    const KIND: &'static str = "Machine";
+    const PLURAL: &'static str = "machines";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("State", "/status/state"),
+        ("Ready", "/status/conditions/0/status"),
+        ("Flavor", "/spec/flavor"),
+        ("Image", "/spec/image"),
+        ("Address", "/status/address"),
+        ("Zone", "/metadata/labels/zone"),
+    ];
+    const RELATED: &'static [&'static str] = &[EnvironmentSpec::PLURAL, FlavorSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::TenantWorkload;
+    const HOLDS_DATA: bool = true;
+
+    fn initial_status(&self, _: Timestamp) -> ProvisionStatus {
+        ProvisionStatus::default()
+    }
+
+    fn validate(
+        new: &Object<Self>,
+        old: Option<&Object<Self>>,
+        others: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
+        let (spec, old) = (&new.spec, old.map(|old| &old.spec));
+        validate_in_environment(&new.metadata, others, errors);
+        validate_sibling(new.name(), "spec.network", spec.network.as_deref(), errors);
+        validate_text("spec.anti_affinity", spec.anti_affinity.as_deref().unwrap_or_default(), errors);
+        let too_long = format!("exceeds {USER_DATA_BYTES_MAX} bytes");
+        errors.require(spec.user_data.len() <= USER_DATA_BYTES_MAX, "spec.user_data", too_long);
+        errors.length("spec.ssh_keys", spec.ssh_keys.len(), 0..=16);
+        for (index, key) in spec.ssh_keys.iter().enumerate() {
+            let is_public = ["ssh-", "ecdsa-", "sk-"].iter().any(|prefix| key.starts_with(prefix));
+            let is_valid = is_public && key.len() <= SSH_KEY_BYTES_MAX && !key.contains(char::is_control);
+            errors.require(
+                is_valid,
+                &format!("spec.ssh_keys[{index}]"),
+                "must be one line of an OpenSSH .pub file",
+            );
+        }
+        validate_unchanged("spec.image", &spec.image, old.map(|old| &old.image), errors);
+        validate_unchanged("spec.type", &spec.kind, old.map(|old| &old.kind), errors);
+        validate_unchanged("spec.network", &spec.network, old.map(|old| &old.network), errors);
+        validate_unchanged("spec.ssh_keys", &spec.ssh_keys, old.map(|old| &old.ssh_keys), errors);
+        validate_unchanged("spec.user_data", &spec.user_data, old.map(|old| &old.user_data), errors);
+        validate_unchanged(
+            "spec.anti_affinity",
+            &spec.anti_affinity,
+            old.map(|old| &old.anti_affinity),
+            errors,
+        );
+    }
+
+    // The network is checked in admission, which can create the default one.
+    fn references(machine: &Object<Self>) -> Vec<Reference> {
+        vec![Reference::to::<FlavorSpec>("spec.flavor", &machine.spec.flavor)]
+    }
+}

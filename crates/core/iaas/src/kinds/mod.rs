@@ -1,0 +1,48 @@
+//! The resource kinds of the cloud.
+
+mod catalog;
+mod invoice;
+mod machine;
+mod network;
+mod pool;
+mod provision;
+mod scopes;
+mod storage;
+
+pub use catalog::*;
+use dujiang_api::Registry;
+pub use invoice::*;
+pub use machine::*;
+pub use network::*;
+pub use pool::*;
+pub use provision::*;
+pub use scopes::*;
+pub use storage::*;
+
+/// The platform's built-in kinds and those of the cloud.
+pub fn registry() -> Registry {
+    let mut registry = dujiang_api::kinds::registry();
+    register(&mut registry);
+    registry
+}
+
+/// Adds the cloud's kinds, each after those that it refers to.
+pub fn register(registry: &mut Registry) {
+    registry.register::<FlavorSpec>();
+    registry.register::<ImageSpec>();
+    registry.register::<ZoneSpec>();
+    registry.register::<PoolSpec>();
+    registry.register::<TemplateSpec>();
+    registry.register::<PriceListSpec>();
+    registry.register::<TenantSpec>();
+    registry.register::<ProjectSpec>();
+    registry.register::<EnvironmentSpec>();
+    registry.register::<NetworkSpec>();
+    registry.register::<MachineSpec>();
+    registry.register::<VolumeSpec>();
+    registry.register::<SnapshotSpec>();
+    registry.register::<ExternalSystemSpec>();
+    registry.register::<FlowRuleSpec>();
+    registry.register::<InvoiceSpec>();
+    registry.register::<AdjustmentSpec>();
+}

@@ -1,0 +1,183 @@
+//! Networks, the external systems that machines talk to, and the flow rules that allow traffic between them.
+
+use std::collections::BTreeSet;
+use std::fmt;
+use std::net::Ipv4Addr;
+
+use dujiang_api::{AccessClass, Condition, DcId, FieldErrors, Kind, Object, ResourceSet};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::provision::{
+    ProvisionStatus, validate_in_environment, validate_sibling, validate_text, validate_unchanged,
+};
+use super::scopes::EnvironmentSpec;
+
+/// An isolated /24 subnet in one pool, named `TENANT-PROJECT-ENV-NAME`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct NetworkSpec {
+    /// The data center of its machines. By default, the one whose pool has the most free memory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub data_center: Option<DcId>,
+}
+
+impl Kind for NetworkSpec {
+    type Status = ProvisionStatus;
+
+    const KIND: &'static str = "VirtualNetwork";
+    const PLURAL: &'static str = "networks";
+    const SHORT_NAMES: &'static [&'static str] = &["network"];
+    const COLUMNS: &'static [(&'static str, &'static str)] =
+        &[("State", "/status/state"), ("Subnet", "/status/address"), ("Pool", "/status/pool")];
+    const RELATED: &'static [&'static str] = &[EnvironmentSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::TenantWorkload;
+
+    fn initial_status(&self, _: Timestamp) -> ProvisionStatus {
+        ProvisionStatus::default()
+    }
+
+    fn validate(
+        new: &Object<Self>,
+        old: Option<&Object<Self>>,
+        others: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
+        validate_in_environment(&new.metadata, others, errors);
+        validate_unchanged("spec", &new.spec, old.map(|old| &old.spec), errors);
+    }
+}
+
+/// A system outside the pools, such as a minicomputer, named `TENANT-PROJECT-ENV-NAME`. It is in its environment's zone.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ExternalSystemSpec {
+    /// Its IPv4 address.
+    #[schema(value_type = String, example = "10.9.0.7")]
+    pub address: Ipv4Addr,
+    /// The TCP port to which the control plane connects as a health check.
+    pub health_port: u16,
+    /// A description.
+    #[serde(default)]
+    pub description: String,
+}
+
+/// The status of an external system.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ExternalSystemStatus {
+    /// The `Ready` condition: the result of the last health check.
+    pub conditions: Vec<Condition>,
+}
+
+impl Kind for ExternalSystemSpec {
+    type Status = ExternalSystemStatus;
+
+    const KIND: &'static str = "ExternalSystem";
+    const PLURAL: &'static str = "externalsystems";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Address", "/spec/address"),
+        ("Healthy", "/status/conditions/0/status"),
+        ("Zone", "/metadata/labels/zone"),
+        ("Description", "/spec/description"),
+    ];
+    const RELATED: &'static [&'static str] = &[EnvironmentSpec::PLURAL];
+    // Only the platform's administrators can vouch for who owns an address.
+    const ACCESS: AccessClass = AccessClass::TenantAccount;
+
+    fn initial_status(&self, _: Timestamp) -> ExternalSystemStatus {
+        ExternalSystemStatus::default()
+    }
+
+    fn validate(
+        new: &Object<Self>,
+        _: Option<&Object<Self>>,
+        others: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
+        validate_in_environment(&new.metadata, others, errors);
+        validate_text("spec.description", &new.spec.description, errors);
+        errors.range("spec.health_port", new.spec.health_port, 1..=65_535);
+    }
+}
+
+/// An IP protocol.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Protocol {
+    /// TCP.
+    #[default]
+    Tcp,
+    /// UDP.
+    Udp,
+}
+
+impl fmt::Display for Protocol {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(if *self == Self::Tcp { "tcp" } else { "udp" })
+    }
+}
+
+/// Permits connections into an environment from another one. It is named after the destination's environment.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct FlowRuleSpec {
+    /// The source: an environment, a machine or an external system.
+    pub from: String,
+    /// The destination: the rule's environment, or a machine or external system in it.
+    pub to: String,
+    /// The protocol.
+    #[serde(default)]
+    pub protocol: Protocol,
+    /// The destination ports.
+    pub ports: BTreeSet<u16>,
+    /// The business reason, for approvers and auditors.
+    pub reason: String,
+}
+
+/// The status of a flow rule.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct FlowRuleStatus {
+    /// The source's zone.
+    pub from_zone: String,
+    /// The destination's zone.
+    pub to_zone: String,
+    /// The UID of the source's environment. The rule does not apply to a later environment with the same name.
+    pub from_uid: String,
+}
+
+impl Kind for FlowRuleSpec {
+    type Status = FlowRuleStatus;
+
+    const KIND: &'static str = "FlowRule";
+    const PLURAL: &'static str = "flowrules";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("From", "/spec/from"),
+        ("To", "/spec/to"),
+        ("Protocol", "/spec/protocol"),
+        ("Ports", "/spec/ports"),
+    ];
+    const RELATED: &'static [&'static str] = &[EnvironmentSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::TenantPolicy;
+
+    fn initial_status(&self, _: Timestamp) -> FlowRuleStatus {
+        FlowRuleStatus::default()
+    }
+
+    fn validate(
+        new: &Object<Self>,
+        old: Option<&Object<Self>>,
+        others: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
+        validate_in_environment(&new.metadata, others, errors);
+        validate_sibling(new.name(), "spec.to", Some(&new.spec.to), errors);
+        errors.check("spec.from", dujiang_api::ids::check_name(&new.spec.from).map_err(|e| e.to_string()));
+        validate_unchanged("spec.from", &new.spec.from, old.map(|old| &old.spec.from), errors);
+        validate_text("spec.reason", &new.spec.reason, errors);
+        errors.require(!new.spec.reason.trim().is_empty(), "spec.reason", "must not be empty");
+        errors.length("spec.ports", new.spec.ports.len(), 1..=16);
+        errors.require(!new.spec.ports.contains(&0), "spec.ports", "0 is not a port");
+    }
+}

@@ -1,0 +1,179 @@
+//! Pools: the capacity of one Incus server or cluster in one zone and data center.
+
+use std::collections::BTreeMap;
+
+use dujiang_api::platform::{DataCenterSpec, Network};
+use dujiang_api::validation::check_url;
+use dujiang_api::{AccessClass, Condition, DcId, FieldErrors, Kind, Object, Reference, ResourceSet, Scope};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::catalog::ZoneSpec;
+use super::provision::validate_unchanged;
+use crate::allocation::Allocation;
+
+/// The compute, storage and addresses that an Incus server or cluster provides to one zone.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PoolSpec {
+    /// The zone that it serves.
+    pub zone: String,
+    /// The data center of its hosts.
+    pub data_center: DcId,
+    /// The range from which each network gets a /24.
+    pub address_range: Network,
+    /// The engine.
+    pub incus: IncusSpec,
+    /// The percentage of the engine's capacity that belongs to this pool.
+    #[serde(default = "default_share_percent")]
+    pub share_percent: u8,
+    /// Virtual CPUs per hardware thread.
+    #[serde(default = "default_cpu_overcommit")]
+    pub cpu_overcommit: u8,
+}
+
+fn default_share_percent() -> u8 {
+    100
+}
+
+fn default_cpu_overcommit() -> u8 {
+    4
+}
+
+/// The connection to Incus, which must trust the certificate that `dujiang pool certificate` prints.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct IncusSpec {
+    /// The API's URL, such as `https://10.1.0.5:8443`.
+    pub url: String,
+    /// The server's `certificate_fingerprint` from `incus info`.
+    pub fingerprint: String,
+    /// The Incus storage pool for root disks and volumes.
+    pub storage_pool: String,
+    /// The host interface over which multicast VXLAN extends each network to all cluster members.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub vxlan_interface: Option<String>,
+}
+
+/// The status of a pool. While the engine is unreachable, it keeps the last observation.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct PoolStatus {
+    /// The pool's share of its online members.
+    pub capacity: Allocation,
+    /// What its machines, volumes and snapshots have requested.
+    pub allocated: Allocation,
+    /// Whether Incus is a cluster.
+    pub clustered: bool,
+    /// The cluster members, or the standalone server.
+    pub members: BTreeMap<String, MemberState>,
+    /// Whether the engine can run virtual machines.
+    pub virtual_machines: bool,
+    /// Whether the storage driver enforces disk sizes.
+    pub disk_limits_enforced: bool,
+    /// The `Ready` condition.
+    pub conditions: Vec<Condition>,
+}
+
+/// The state of a cluster member.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum MemberState {
+    /// It accepts machines.
+    Online,
+    /// It accepts no machines, and still runs some.
+    Draining,
+    /// It runs no machines.
+    Drained,
+    /// It does not respond to the other members.
+    Offline,
+}
+
+impl Kind for PoolSpec {
+    type Status = PoolStatus;
+
+    const KIND: &'static str = "Pool";
+    const PLURAL: &'static str = "pools";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Zone", "/spec/zone"),
+        ("Data center", "/spec/data_center"),
+        ("Ready", "/status/conditions/0/status"),
+        ("CPU", "/status/allocated/cpu"),
+        ("CPU capacity", "/status/capacity/cpu"),
+        ("Members", "/status/members"),
+    ];
+    const RELATED: &'static [&'static str] = &[Self::PLURAL, ZoneSpec::PLURAL, DataCenterSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::Platform;
+
+    fn initial_status(&self, _: Timestamp) -> PoolStatus {
+        PoolStatus::default()
+    }
+
+    fn validate(
+        new: &Object<Self>,
+        old: Option<&Object<Self>>,
+        others: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
+        let (spec, old) = (&new.spec, old.map(|old| &old.spec));
+        let IncusSpec { url, fingerprint, storage_pool, .. } = &spec.incus;
+        errors.check("spec.incus.url", check_url(url));
+        errors.require(url.starts_with("https://"), "spec.incus.url", "must start with https://");
+        let is_hex =
+            fingerprint.len() == 64 && fingerprint.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
+        errors.require(
+            is_hex,
+            "spec.incus.fingerprint",
+            "must be the 64 hexadecimal digits that `incus info` prints",
+        );
+        errors.check(
+            "spec.incus.storage_pool",
+            dujiang_api::ids::check_name(storage_pool).map_err(|e| e.to_string()),
+        );
+        errors.range("spec.share_percent", spec.share_percent, 1..=100);
+        errors.range("spec.cpu_overcommit", spec.cpu_overcommit, 1..=32);
+        validate_unchanged("spec.zone", &spec.zone, old.map(|old| &old.zone), errors);
+        validate_unchanged("spec.data_center", &spec.data_center, old.map(|old| &old.data_center), errors);
+        validate_unchanged(
+            "spec.address_range",
+            &spec.address_range,
+            old.map(|old| &old.address_range),
+            errors,
+        );
+        validate_unchanged(
+            "spec.incus.storage_pool",
+            storage_pool,
+            old.map(|old| &old.incus.storage_pool),
+            errors,
+        );
+        let mut share = u64::from(spec.share_percent);
+        for other in others.list::<Self>() {
+            let message = format!("overlaps {} of {}", other.spec.address_range, other.name());
+            errors.require(
+                !spec.address_range.overlaps(other.spec.address_range),
+                "spec.address_range",
+                message,
+            );
+            share += if other.spec.incus.fingerprint == *fingerprint {
+                other.spec.share_percent.into()
+            } else {
+                0
+            };
+        }
+        errors.require(
+            share <= 100,
+            "spec.share_percent",
+            format!("the pools on this engine would have {share} %"),
+        );
+    }
+
+    fn references(pool: &Object<Self>) -> Vec<Reference> {
+        let dc = Reference::to::<DataCenterSpec>("spec.data_center", &pool.spec.data_center);
+        vec![Reference::to::<ZoneSpec>("spec.zone", &pool.spec.zone), dc]
+    }
+
+    fn scope(pool: &Object<Self>) -> Scope {
+        Scope { data_centers: [pool.spec.data_center.clone()].into(), ..Scope::default() }
+    }
+}

@@ -1,0 +1,165 @@
+//! Volumes, and snapshots of machines and volumes.
+
+use dujiang_api::{AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use super::machine::MachineSpec;
+use super::provision::{
+    DISK_GIB_MAX, ProvisionStatus, validate_in_environment, validate_sibling, validate_unchanged,
+};
+use super::scopes::EnvironmentSpec;
+
+/// A file system that outlives the machine that mounts it, named `TENANT-PROJECT-ENV-NAME`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct VolumeSpec {
+    /// Its size in GiB, which can only grow.
+    pub size_gib: u64,
+    /// Where it is mounted.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub attachment: Option<Attachment>,
+}
+
+/// The mount of a volume.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Attachment {
+    /// A machine of the same environment.
+    pub machine: String,
+    /// The absolute path of the mount point.
+    pub path: String,
+}
+
+impl VolumeSpec {
+    /// The machine that mounts it.
+    pub fn machine(&self) -> Option<&str> {
+        self.attachment.as_ref().map(|attachment| attachment.machine.as_str())
+    }
+}
+
+impl Kind for VolumeSpec {
+    type Status = ProvisionStatus;
+
+    const KIND: &'static str = "Volume";
+    const PLURAL: &'static str = "volumes";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("State", "/status/state"),
+        ("Ready", "/status/conditions/0/status"),
+        ("Size GiB", "/spec/size_gib"),
+        ("Machine", "/spec/attachment/machine"),
+        ("Path", "/spec/attachment/path"),
+    ];
+    const RELATED: &'static [&'static str] = &[EnvironmentSpec::PLURAL, MachineSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::TenantWorkload;
+    const HOLDS_DATA: bool = true;
+
+    fn initial_status(&self, _: Timestamp) -> ProvisionStatus {
+        ProvisionStatus::default()
+    }
+
+    fn validate(
+        new: &Object<Self>,
+        old: Option<&Object<Self>>,
+        others: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
+        validate_in_environment(&new.metadata, others, errors);
+        validate_sibling(new.name(), "spec.attachment.machine", new.spec.machine(), errors);
+        errors.range(
+            "spec.size_gib",
+            new.spec.size_gib,
+            old.map_or(1, |old| old.spec.size_gib)..=DISK_GIB_MAX,
+        );
+        if let Some(Attachment { path, .. }) = &new.spec.attachment {
+            let is_part = |part: &str| {
+                !part.is_empty()
+                    && !part.starts_with('.')
+                    && part.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c))
+            };
+            let is_valid =
+                path.len() <= 128 && path.strip_prefix('/').is_some_and(|path| path.split('/').all(is_part));
+            errors.require(
+                is_valid,
+                "spec.attachment.path",
+                "must be a normalized absolute path, such as /srv/data",
+            );
+        }
+    }
+
+    fn references(volume: &Object<Self>) -> Vec<Reference> {
+        let machine = volume.spec.machine().filter(|_| volume.metadata.deleted_at.is_none());
+        machine
+            .map(|name| Reference::to::<MachineSpec>("spec.attachment.machine", name))
+            .into_iter()
+            .collect()
+    }
+}
+
+/// A crash-consistent copy of a machine's root disk or of a volume, in the same storage pool.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SnapshotSpec {
+    /// The machine to copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub machine: Option<String>,
+    /// The volume to copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub volume: Option<String>,
+}
+
+impl SnapshotSpec {
+    /// The plural and name of the source.
+    pub fn source(&self) -> (&'static str, &str) {
+        match &self.machine {
+            Some(machine) => (MachineSpec::PLURAL, machine),
+            None => (VolumeSpec::PLURAL, self.volume.as_deref().unwrap_or_default()),
+        }
+    }
+}
+
+impl Kind for SnapshotSpec {
+    type Status = ProvisionStatus;
+
+    const KIND: &'static str = "Snapshot";
+    const PLURAL: &'static str = "snapshots";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("State", "/status/state"),
+        ("Machine", "/spec/machine"),
+        ("Volume", "/spec/volume"),
+        ("Size GiB", "/status/requested/storage_gib"),
+    ];
+    const RELATED: &'static [&'static str] =
+        &[EnvironmentSpec::PLURAL, MachineSpec::PLURAL, VolumeSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::TenantWorkload;
+    const HOLDS_DATA: bool = true;
+
+    fn initial_status(&self, _: Timestamp) -> ProvisionStatus {
+        ProvisionStatus::default()
+    }
+
+    fn validate(
+        new: &Object<Self>,
+        old: Option<&Object<Self>>,
+        others: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
+        validate_in_environment(&new.metadata, others, errors);
+        errors.require(
+            new.spec.machine.is_some() != new.spec.volume.is_some(),
+            "spec",
+            "set either machine or volume",
+        );
+        validate_sibling(new.name(), "spec.machine", new.spec.machine.as_deref(), errors);
+        validate_sibling(new.name(), "spec.volume", new.spec.volume.as_deref(), errors);
+        validate_unchanged("spec", &new.spec, old.map(|old| &old.spec), errors);
+    }
+
+    fn references(snapshot: &Object<Self>) -> Vec<Reference> {
+        let machine =
+            snapshot.spec.machine.iter().map(|name| Reference::to::<MachineSpec>("spec.machine", name));
+        let volume = snapshot.spec.volume.iter().map(|name| Reference::to::<VolumeSpec>("spec.volume", name));
+        machine.chain(volume).filter(|_| snapshot.metadata.deleted_at.is_none()).collect()
+    }
+}

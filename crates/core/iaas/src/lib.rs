@@ -1,0 +1,17 @@
+//! The IaaS model: tenants, zones, pools and machines, with their quotas, placement, flow policy and billing.
+//!
+//! This crate is pure (no IO, clock or async runtime). `dujiang-cloud` and `dujiang-billing` connect it to the store and
+//! to Incus.
+
+pub mod admission;
+pub mod allocation;
+pub mod billing;
+pub mod flow;
+pub mod inventory;
+pub mod kinds;
+pub mod money;
+mod placement;
+pub mod requests;
+
+pub use allocation::Allocation;
+pub use inventory::Inventory;

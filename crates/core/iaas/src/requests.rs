@@ -1,0 +1,56 @@
+//! Parameters of the cloud's workflows, and the bodies of its other endpoints.
+
+use dujiang_api::Kind as _;
+use dujiang_api::operation::Target;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::kinds::{PoolSpec, SnapshotSpec};
+
+dujiang_api::params! {
+    /// Reverts a machine's root disk or a volume to a snapshot. Later changes are lost.
+    RestoreSnapshot = "restore-snapshot", |p| Target::new(SnapshotSpec::PLURAL, &p.snapshot), {
+        /// The snapshot.
+        pub snapshot: String,
+    }
+    /// Cancels the deletion of an environment, machine, volume, snapshot or network within its retention period.
+    Undelete = "undelete", |p| Target::new(&p.kind, &p.object), {
+        /// The plural of its kind.
+        pub kind: String,
+        /// Its name.
+        pub object: String,
+    }
+    /// Evacuates a member of a pool's Incus cluster.
+    DrainMember = "drain-member", |p| Target::new(PoolSpec::PLURAL, &p.pool), {
+        /// The pool.
+        pub pool: String,
+        /// The cluster member.
+        pub member: String,
+    }
+    /// Returns a drained member to service, with the machines that it had.
+    UndrainMember = "undrain-member", |p| Target::new(PoolSpec::PLURAL, &p.pool), {
+        /// The pool.
+        pub pool: String,
+        /// The cluster member.
+        pub member: String,
+    }
+}
+
+/// The body of `POST /v1/machines/{name}/exec`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ExecRequest {
+    /// The program and its arguments. It runs as root, without standard input. The audit log records it.
+    pub command: Vec<String>,
+}
+
+/// The result of a command.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ExecResponse {
+    /// Its exit status.
+    pub exit_code: i64,
+    /// The first MiB of its standard output.
+    pub stdout: String,
+    /// The first MiB of its standard error.
+    pub stderr: String,
+}
