@@ -1,7 +1,7 @@
 //! The admission chain that every resource write passes through before it commits.
 //!
 //! After `filters` has authenticated the caller and authorized access to the stored resource, the steps are: default,
-//! authorize the result, validate, the steps of extensions, approval.
+//! authorize the result, validate, the steps of extensions, authorize the labels that they set, approval.
 
 use std::sync::Arc;
 
@@ -10,6 +10,7 @@ use dujiang_access::Action;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::validation::join;
 use dujiang_api::{Code, Document, DynKind, Kind};
+use dujiang_store::Txn;
 use dujiang_unit::controller::mark_stale;
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -35,9 +36,51 @@ pub struct AdmissionRequest<'a> {
     pub old: Option<Document>,
     /// The resource to store; `None` for a deletion.
     pub new: Option<Document>,
+    /// Further writes that commit with it.
+    pub txn: Txn,
+    /// Whether it needs four-eyes approval. If no step decides, only a deletion can.
+    pub needs_approval: Option<bool>,
+    /// Set when an approved write is admitted again. It is not authorized a second time.
+    pub approved: bool,
     /// The body of a `PUT`, from which the first step builds `new`.
-    pub(crate) input: Option<&'a Value>,
-    pub(crate) needs_approval: bool,
+    input: Option<&'a Value>,
+}
+
+impl<'a> AdmissionRequest<'a> {
+    /// A put of `input`, or a deletion if there is none. Reads the stored resource.
+    pub(crate) async fn load(
+        app: &App,
+        caller: &'a Caller,
+        kind: &'a DynKind,
+        name: &'a str,
+        input: Option<&'a Value>,
+    ) -> ApiResult<Self> {
+        let old = app.document(kind, name).await?;
+        if old.is_none() && input.is_none() {
+            return Err(ApiError::not_found(&kind.info.kind, name));
+        }
+        Ok(Self { old, input, ..Self::empty(caller, kind, name) })
+    }
+
+    fn empty(caller: &'a Caller, kind: &'a DynKind, name: &'a str) -> Self {
+        let (old, new, txn) = (None, None, Txn::new());
+        Self { caller, kind, name, old, new, txn, needs_approval: None, approved: false, input: None }
+    }
+
+    /// Identifies the version of the stored spec, which unlike the revision ignores status updates.
+    pub(crate) fn base(&self) -> Option<String> {
+        self.old.as_ref().map(|old| format!("{}/{}", old.metadata.uid, old.metadata.generation))
+    }
+
+    /// The admitted resource and the transaction that stores or removes it.
+    pub(crate) fn into_txn(self) -> ApiResult<(Document, Txn)> {
+        let new = self.new.or_else(|| self.old.map(deletion::mark));
+        let new = new.ok_or_else(|| ApiError::new(Code::Internal, "admission produced no resource"))?;
+        let mut txn = deletion::store_or_remove(self.kind, &new)?;
+        txn.checks.extend(self.txn.checks);
+        txn.writes.extend(self.txn.writes);
+        Ok((new, txn))
+    }
 }
 
 /// One step of the chain. It also runs for dry runs and retries, so it must have no side effects.
@@ -56,6 +99,7 @@ impl Chain {
         let mut steps: Vec<Box<dyn AdmissionStep>> =
             vec![Box::new(Defaulting), Box::new(Authorization), Box::new(Validation)];
         steps.extend(extensions);
+        steps.push(Box::new(Authorization));
         steps.push(Box::new(Approval));
         Self(steps.into())
     }
@@ -76,11 +120,7 @@ pub async fn admit_created(app: &App, caller: &Caller, document: Document) -> Ap
         .find(&document.kind)
         .ok_or_else(|| ApiError::new(Code::Internal, "the kind is not registered"))?;
     let (name, new) = (&document.metadata.name.clone(), Some(document));
-    admit(
-        app,
-        &mut AdmissionRequest { caller, kind, name, old: None, new, input: None, needs_approval: false },
-    )
-    .await
+    admit(app, &mut AdmissionRequest { new, ..AdmissionRequest::empty(caller, kind, name) }).await
 }
 
 /// Decodes the input and fills in defaults, metadata and the initial status.
@@ -114,8 +154,16 @@ struct Authorization;
 #[async_trait]
 impl AdmissionStep for Authorization {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
-        let AdmissionRequest { caller, kind, name, ref old, new: Some(ref new), input: Some(_), .. } =
-            *request
+        let AdmissionRequest {
+            caller,
+            kind,
+            name,
+            ref old,
+            new: Some(ref new),
+            input: Some(_),
+            approved: false,
+            ..
+        } = *request
         else {
             return Ok(());
         };
@@ -144,7 +192,7 @@ impl AdmissionStep for Validation {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         let AdmissionRequest { kind, name, old, new, .. } = &*request;
         if let Some(new) = new {
-            let mut others = app.resource_set(kind.related).await?;
+            let mut others = app.resource_set(kind.related, kind, name).await?;
             others.remove(&kind.info.kind, name);
             app.kinds.validate(kind, new, old.as_ref(), &others)?;
         }
@@ -157,14 +205,16 @@ impl AdmissionStep for Validation {
     }
 }
 
-/// Requires four-eyes approval for a deletion.
+/// Requires four-eyes approval for a deletion, unless an earlier step has decided.
 struct Approval;
 
 #[async_trait]
 impl AdmissionStep for Approval {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
-        request.needs_approval = request.new.is_none()
-            && crate::user_changes::approval_required(app, &request.caller.name).await?;
+        if request.needs_approval.is_none() && request.new.is_none() {
+            request.needs_approval =
+                Some(crate::user_changes::approval_required(app, &request.caller.name).await?);
+        }
         Ok(())
     }
 }

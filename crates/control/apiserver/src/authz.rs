@@ -5,10 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use axum::extract::{FromRequest, Request};
-use dujiang_access::Action;
 use dujiang_access::policy::Object;
+use dujiang_access::{Action, Grant};
+use dujiang_api::operation::OperationSpec;
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
-use dujiang_api::{AccessClass, Code, Document, DynKind, Kind, Scope};
+use dujiang_api::{AccessClass, Code, Document, DynKind, Kind, Scope, tenancy};
 use dujiang_pki::SpiffeId;
 use serde::de::DeserializeOwned;
 
@@ -16,6 +17,7 @@ use crate::body::{AuthorizationPending, RawJson};
 use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult};
 use crate::state::App;
+use crate::visibility::{Visibility, owned_name};
 
 const ZONE_LABEL: &str = "zone";
 const TENANT_LABEL: &str = "tenant";
@@ -90,7 +92,8 @@ impl AuthzRequest {
             return self.authorize(app, AuthzResource::default()).await;
         }
         let resource = AuthzResource::load(app, kind, name).await?;
-        if deferred && resource.is_none() {
+        // A tenant's resource is authorized by its name, so that the response does not reveal whether it exists.
+        if deferred && resource.is_none() && !self.class(app).is_tenant_owned() {
             return Ok(app.policies.get().authorize_any_scope(
                 &caller.name,
                 &caller.grants,
@@ -111,20 +114,58 @@ impl AuthzRequest {
             .await
     }
 
+    /// The part of the collection on which the action is permitted. Fails if there is none.
+    pub(crate) async fn visibility(&self, app: &App) -> ApiResult<Visibility> {
+        let Err(denial) = self.authorize(app, AuthzResource::default()).await else {
+            return Ok(Visibility::All);
+        };
+        let Self { caller, action, kind, .. } = self;
+        let class = match app.kinds.get(kind) {
+            Some(registered) if kind != OperationSpec::PLURAL => registered.access,
+            // Operations, watches, costs and the audit log mix the items of all tenants.
+            _ => AccessClass::TenantAccount,
+        };
+        let is_permitted = |scope: &&str| {
+            let (tenant, owner) = (Some(tenancy::tenant(scope).to_owned()), Some((*scope).to_owned()));
+            let object = Object { kind: kind.clone(), class, tenant, owner, ..Object::default() };
+            app.policies.get().authorize(&caller.name, &caller.grants, *action, &object).is_ok()
+        };
+        let scopes: Vec<String> = caller
+            .grants
+            .iter()
+            .filter_map(Grant::tenant_scope)
+            .filter(is_permitted)
+            .map(str::to_owned)
+            .collect();
+        if scopes.is_empty() { Err(denial) } else { Ok(Visibility::Scopes(scopes)) }
+    }
+
     /// Authorizes the action on an object, in each of its zones.
     pub(crate) async fn authorize(&self, app: &App, resource: AuthzResource) -> ApiResult<()> {
-        let (Self { caller, action, kind, name }, class) = (self, self.class(app));
+        let (Self { caller, action, kind, name }, mut class) = (self, self.class(app));
         if let Some(machine) = &caller.machine {
-            if class == AccessClass::Restricted {
+            if !matches!(class, AccessClass::Platform | AccessClass::Workload) {
                 return Err(ApiError::new(Code::Forbidden, format!("{machine} has no access to {kind}")));
             }
             return authorize_machine(machine, *action, name)
                 .map_err(|reason| ApiError::new(Code::Forbidden, reason));
         }
+        let key = resource.scope.target.clone().unwrap_or_else(|| format!("{kind}/{name}"));
+        let owned = owned_name(&app.kinds, &key).filter(|name| !name.is_empty());
+        if owned.is_some() && kind == OperationSpec::PLURAL {
+            class = AccessClass::TenantAccount;
+        }
+        // Changing a scope takes a role in the enclosing one, so that administrators cannot raise their own quota.
+        let is_change =
+            matches!(action, Action::ResourcesWrite | Action::ResourcesDelete | Action::WorkloadsRestore);
+        let owner = if is_change { owned.and_then(tenancy::parent) } else { owned };
         let resource = resource.resolve(app).await?;
         let Scope { data_centers, application, .. } = &resource.scope;
         let application = application.as_ref().map(AsRef::as_ref);
-        let tenant = resource.label(app, TENANT_LABEL, ApplicationSpec::PLURAL, application).await?;
+        let tenant = match owned {
+            Some(name) => Some(tenancy::tenant(name).to_owned()),
+            None => resource.label(app, TENANT_LABEL, ApplicationSpec::PLURAL, application).await?,
+        };
         let mut zones = BTreeSet::new();
         for dc in data_centers {
             zones.insert(resource.label(app, ZONE_LABEL, DataCenterSpec::PLURAL, Some(dc.as_str())).await?);
@@ -135,7 +176,8 @@ impl AuthzRequest {
         for zone in zones {
             let (kind, name, data_centers, tenant) =
                 (kind.clone(), name.clone(), data_centers.clone(), tenant.clone());
-            let object = Object { kind, name, data_centers, zone, tenant, class };
+            let object =
+                Object { kind, name, data_centers, zone, tenant, class, owner: owner.map(str::to_owned) };
             app.policies.get().authorize(&caller.name, &caller.grants, *action, &object)?;
         }
         Ok(())
@@ -154,6 +196,12 @@ pub async fn authorize(
     let request =
         AuthzRequest { caller: caller.clone(), action, kind: kind.to_owned(), name: name.to_owned() };
     request.authorize(app, AuthzResource { scope: scope.clone(), labels: BTreeMap::new() }).await
+}
+
+/// The resources of a kind that the caller may read. `kind` is a plural.
+pub(crate) async fn visibility(app: &App, caller: &Caller, kind: &str) -> ApiResult<Visibility> {
+    let (caller, action, kind) = (caller.clone(), Action::ResourcesRead, kind.to_owned());
+    AuthzRequest { caller, action, kind, name: String::new() }.visibility(app).await
 }
 
 /// The body of a request that names its own target. It is only accessible by authorizing that target.

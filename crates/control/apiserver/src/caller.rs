@@ -100,6 +100,17 @@ impl Caller {
         Ok(())
     }
 
+    /// The requester of an approved write. It has no roles, because the request was authorized when it was made.
+    pub(crate) fn requester(name: &str) -> Self {
+        let (grants, from) = (BTreeSet::new(), IpAddr::from([0, 0, 0, 0]));
+        Self { name: name.to_owned(), grants, via: AuthMethod::Session, from, session: None, machine: None }
+    }
+
+    /// Whether the caller administers the platform.
+    pub fn is_administrator(&self) -> bool {
+        self.grants.contains(&Role::Administrator.into())
+    }
+
     /// Whether the caller is a service account.
     pub fn is_service_account(&self) -> bool {
         self.session.as_ref().is_some_and(|active| active.user.value.service)
@@ -107,7 +118,7 @@ impl Caller {
 
     /// Whether the caller presented a client certificate.
     pub fn has_certificate(&self) -> bool {
-        self.session.is_none()
+        self.via == AuthMethod::Certificate
     }
 }
 

@@ -11,7 +11,7 @@ use crate::state::App;
 pub(crate) async fn validate(app: &App, kind: &DynKind, document: &Document) -> ApiResult<()> {
     let plurals: Vec<&str> =
         app.kinds.dependent_kinds(kind).iter().map(|kind| kind.info.plural.as_str()).collect();
-    let others = app.resource_set(&plurals).await?;
+    let others = app.resource_set(&plurals, kind, document.name()).await?;
     app.kinds
         .validate_deletion(kind, document, &others)
         .map_err(|reason| ApiError::new(Code::Rejected, reason))
@@ -33,13 +33,4 @@ pub(crate) fn store_or_remove(kind: &DynKind, document: &Document) -> ApiResult<
     let key = kind.key(document.name());
     let txn = Txn::new().check(&*key, document.metadata.revision);
     Ok(if is_complete(document) { txn.delete(key) } else { txn.put(key, resources::encode(document)?) })
-}
-
-/// Validates an approved deletion again and returns its transaction. The caller holds the write lock.
-pub(crate) async fn plan(app: &App, plural: &str, name: &str) -> ApiResult<Txn> {
-    let kind = app.kind(plural)?;
-    let document =
-        app.document(kind, name).await?.ok_or_else(|| ApiError::not_found(&kind.info.kind, name))?;
-    validate(app, kind, &document).await?;
-    store_or_remove(kind, &mark(document))
 }

@@ -1,13 +1,16 @@
 //! The interface through which services add kinds, routes, admission steps, workflows and tasks to the server.
 
+use std::convert::Infallible;
+
 use dujiang_api::Registry;
 use futures_util::future::BoxFuture;
 
 use crate::admission::AdmissionStep;
+use crate::error::ApiResult;
 use crate::operations::{self, Workflows};
 use crate::router::Routes;
 use crate::state::App;
-use crate::{handlers, status, store_size, tasks};
+use crate::{handlers, mirror, status, store_size, tasks};
 
 type Task = Box<dyn FnOnce(App) -> BoxFuture<'static, ()> + Send>;
 
@@ -48,13 +51,21 @@ impl Default for Extensions {
 }
 
 impl Extensions {
-    /// Adds a task that runs on every server and must never return. A controller checks `app.leader.term()`.
+    /// Adds a task that runs on every server and must never return.
     pub fn task<F>(&mut self, name: &'static str, run: impl FnOnce(App) -> F + Send + 'static) -> &mut Self
     where
         F: Future<Output = ()> + Send + 'static,
     {
         self.tasks.push((name, Box::new(|app| Box::pin(run(app)))));
         self
+    }
+
+    /// Adds a controller that runs only on the leader. It starts over in each term, and after an error.
+    pub fn controller<F>(&mut self, name: &'static str, run: fn(App) -> F) -> &mut Self
+    where
+        F: Future<Output = ApiResult<Infallible>> + Send + 'static,
+    {
+        self.task(name, move |app| mirror::while_leader(app, name, run))
     }
 
     /// Adds a value that handlers and tasks get from `app.extension()`.

@@ -22,20 +22,21 @@ use crate::authz::AuthzRequest;
 use crate::body::{self, AuthorizationPending};
 use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult, ProblemCode, chain, not_leader};
-use crate::router::{Endpoint, Endpoints};
+use crate::router::{Endpoint, Endpoints, Mode, UPLOAD_SUFFIX};
 use crate::state::App;
 use crate::{operations, proxy};
 
 /// How often an event stream checks that its session is still valid.
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Actions that followers serve for any method. Compaction must work while a full store prevents an election.
-const FOLLOWER_ACTIONS: [Action; 10] = [
+const FOLLOWER_ACTIONS: [Action; 11] = [
     Action::AgentsReport,
     Action::GatewaysReport,
     Action::CertificatesIssue,
     Action::StoreCompact,
     Action::MetricsRead,
     Action::AlertsSilence,
+    Action::MachinesExec,
     Action::SessionsCreate,
     Action::SessionsDelete,
     Action::PasswordsChange,
@@ -48,9 +49,10 @@ pub(crate) async fn filter(State(app): State<App>, request: Request, next: Next)
     };
     let (mut parts, mut body) = request.into_parts();
     let endpoint = app.extension::<Endpoints>().get(&(parts.method.clone(), route.as_str().to_owned()));
-    let Some(&Endpoint { mut action, deferred }) = endpoint else {
+    let Some(&Endpoint { mut action, mode }) = endpoint else {
         return Err(ApiError::new(Code::MethodNotAllowed, format!("{} {}", parts.method, parts.uri.path())));
     };
+    let deferred = mode == Mode::Deferred;
     let mut object = parts.uri.path().trim_start_matches("/v1/").to_owned();
     let (mut kind, mut name) = path_target(&mut parts, route.as_str()).await?;
     let Some(caller) = Caller::authenticate(&app, &parts, action).await? else {
@@ -68,6 +70,9 @@ pub(crate) async fn filter(State(app): State<App>, request: Request, next: Next)
     let event = audit::event(&caller.name, caller.via, caller.from, action, &object);
     let authz = AuthzRequest { caller: caller.clone(), action, kind, name };
     let authorized = match caller.check_credentials(&app, &parts, action) {
+        Ok(()) if mode == Mode::Filtered => {
+            authz.visibility(&app).await.map(|visibility| drop(parts.extensions.insert(visibility)))
+        }
         Ok(()) => authz.authorize_path(&app, deferred).await,
         denied => denied,
     };
@@ -86,7 +91,8 @@ pub(crate) async fn filter(State(app): State<App>, request: Request, next: Next)
     let request = Request::from_parts(parts, body);
     if !request.method().is_safe() && !FOLLOWER_ACTIONS.contains(&action) && app.leader.term().is_none() {
         // A client certificate cannot be forwarded, and a request is forwarded at most once.
-        if caller.has_certificate() || request.headers().contains_key(proxy::FROM) {
+        let is_upload = route.as_str().ends_with(UPLOAD_SUFFIX);
+        if caller.has_certificate() || request.headers().contains_key(proxy::FROM) || is_upload {
             return Err(not_leader());
         }
         return proxy::to_leader(&app, caller.from, request).await;

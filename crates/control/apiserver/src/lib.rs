@@ -25,6 +25,7 @@ mod join_tokens;
 pub mod leader;
 pub mod metrics;
 mod middleware;
+pub mod mirror;
 pub mod observed;
 mod openapi;
 pub mod operations;
@@ -43,12 +44,14 @@ mod tasks;
 pub mod transitions;
 pub mod unit_state;
 mod user_changes;
+pub mod visibility;
 
 pub use error::Error;
 pub use extensions::Extensions;
 pub use policies::check_policies;
 pub use server::{Options, Server, serve};
 pub use state::{App, ServerState, Trust};
+pub use user_changes::approval_required;
 
 /// Key prefixes that a restore must drop, because used or revoked credentials would work again.
 pub const CREDENTIAL_PREFIXES: [&str; 2] = [join_tokens::PREFIX, authn::sessions::PREFIX];

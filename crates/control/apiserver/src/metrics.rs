@@ -1,5 +1,10 @@
 //! Counters and gauges that the API server updates as it runs.
 
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
+
+use dujiang_service::lock;
 use prometheus_client::encoding::EncodeLabelSet;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
@@ -15,6 +20,10 @@ pub(crate) struct RequestLabels {
     pub(crate) status: u16,
 }
 
+/// The labels of a sample.
+pub type Labels = Vec<(&'static str, String)>;
+type GaugeFamily = Family<Labels, Gauge<f64, AtomicU64>>;
+
 /// Process metrics.
 #[derive(Debug, Clone)]
 pub struct Metrics {
@@ -29,6 +38,8 @@ pub struct Metrics {
     pub conflicts: Counter,
     /// Unix time in seconds of the last failed drill.
     pub drill_failed: Gauge,
+    /// Help text and samples of the controllers' gauges, by name.
+    gauges: Arc<Mutex<BTreeMap<&'static str, (&'static str, GaugeFamily)>>>,
 }
 
 impl Default for Metrics {
@@ -43,11 +54,25 @@ impl Default for Metrics {
             changes: Counter::default(),
             conflicts: Counter::default(),
             drill_failed: Gauge::default(),
+            gauges: Arc::default(),
         }
     }
 }
 
 impl Metrics {
+    /// Replaces all samples of a controller's gauge. They are dropped when this server stops being the leader.
+    pub fn set_gauge(&self, name: &'static str, help: &'static str, samples: Vec<(Labels, f64)>) {
+        let family = GaugeFamily::default();
+        for (labels, value) in samples {
+            family.get_or_create(&labels).set(value);
+        }
+        lock(&self.gauges).insert(name, (help, family));
+    }
+
+    pub(crate) fn clear_gauges(&self) {
+        lock(&self.gauges).clear();
+    }
+
     pub(crate) fn into_registry(self) -> Registry {
         let mut registry = Registry::with_prefix("dujiang_control");
         registry.register("http_requests", "HTTP requests served", self.requests);
@@ -62,6 +87,9 @@ impl Metrics {
             "Time of the last failed drill",
             self.drill_failed,
         );
+        for (name, (help, family)) in lock(&self.gauges).iter() {
+            registry.register(*name, *help, family.clone());
+        }
         registry
     }
 }

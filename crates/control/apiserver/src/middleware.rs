@@ -11,12 +11,15 @@ use dujiang_api::error::PROBLEM_MEDIA_TYPE;
 
 use crate::error::ApiError;
 use crate::metrics::RequestLabels;
+use crate::router::UPLOAD_SUFFIX;
 use crate::state::App;
 
 /// Default request timeout: ten seconds each for the body and the store.
 const REQUEST_TIME_MAX: Duration = Duration::from_secs(20);
 /// Timeout of an application report: one query, plus attempts on unreachable gateways.
 const REPORT_TIME_MAX: Duration = Duration::from_secs(70);
+/// Timeout of a disk image upload.
+const UPLOAD_TIME_MAX: Duration = Duration::from_secs(6 * 3600);
 /// Maximum length of a framework error message in a problem detail.
 const DETAIL_BYTES_MAX: usize = 1024;
 
@@ -76,13 +79,12 @@ pub(crate) async fn run_to_completion(request: Request, next: Next) -> Response 
     }
 }
 
-/// Application reports query databases and therefore get a longer timeout.
+/// Application reports and uploads get a longer timeout.
 fn time_max(request: &Request) -> Duration {
-    let route = request.extensions().get::<MatchedPath>().map(MatchedPath::as_str);
-    if route.is_some_and(|route| route.ends_with("/reports/{report}")) {
-        REPORT_TIME_MAX
-    } else {
-        REQUEST_TIME_MAX
+    match request.extensions().get::<MatchedPath>().map(MatchedPath::as_str) {
+        Some(route) if route.ends_with("/reports/{report}") => REPORT_TIME_MAX,
+        Some(route) if route.ends_with(UPLOAD_SUFFIX) => UPLOAD_TIME_MAX,
+        _ => REQUEST_TIME_MAX,
     }
 }
 

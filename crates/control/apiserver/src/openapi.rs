@@ -49,7 +49,9 @@ fn add_kinds(components: &mut Value, kinds: &Registry) {
     collect_schemas::<UserChange>(&mut schemas);
     kinds.iter().for_each(|kind| (kind.schemas)(&mut schemas));
     for (name, schema) in schemas {
-        components[name] = json!(schema);
+        let (known, schema) = (&mut components[&name], json!(schema));
+        debug_assert!(known.is_null() || *known == schema, "two different schemas are named {name}");
+        *known = schema;
     }
     let input = |name: &str| {
         let mut properties = components[name]["properties"].clone();

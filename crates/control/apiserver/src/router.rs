@@ -12,9 +12,22 @@ use crate::state::App;
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Endpoint {
     pub(crate) action: Action,
-    /// Whether the body names the target, so that the handler completes the authorization.
-    pub(crate) deferred: bool,
+    pub(crate) mode: Mode,
 }
+
+/// Where the target of a request is named.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Mode {
+    /// In the path.
+    Path,
+    /// In the body, so that the handler completes the authorization.
+    Deferred,
+    /// Nowhere: the handler returns only what the caller's `Visibility` includes.
+    Filtered,
+}
+
+/// The suffix of routes that stream a large body. They have a long timeout and are not forwarded to the leader.
+pub(crate) const UPLOAD_SUFFIX: &str = "/content";
 
 /// Endpoints by method and path pattern. A request without one is rejected.
 pub(crate) type Endpoints = HashMap<(Method, String), Endpoint>;
@@ -29,12 +42,17 @@ pub struct Routes {
 impl Routes {
     /// Adds the handlers of a `utoipa_axum::routes!` call.
     pub fn add(&mut self, action: Action, handlers: UtoipaMethodRouter<App>) -> &mut Self {
-        self.insert(Endpoint { action, deferred: false }, handlers)
+        self.insert(Endpoint { action, mode: Mode::Path }, handlers)
     }
 
     /// Adds handlers that take an `UnauthorizedBody`.
     pub fn add_deferred(&mut self, action: Action, handlers: UtoipaMethodRouter<App>) -> &mut Self {
-        self.insert(Endpoint { action, deferred: true }, handlers)
+        self.insert(Endpoint { action, mode: Mode::Deferred }, handlers)
+    }
+
+    /// Adds handlers that take an `Extension<Visibility>` and must apply it.
+    pub fn add_filtered(&mut self, action: Action, handlers: UtoipaMethodRouter<App>) -> &mut Self {
+        self.insert(Endpoint { action, mode: Mode::Filtered }, handlers)
     }
 
     fn insert(&mut self, endpoint: Endpoint, handlers: UtoipaMethodRouter<App>) -> &mut Self {

@@ -11,7 +11,7 @@ use dujiang_api::ids::check_name;
 use dujiang_api::platform::DataCenter;
 use dujiang_api::protocol::PlatformSecret;
 use dujiang_api::status::StoreView;
-use dujiang_api::{Code, Document, DynKind, Kind, Object, Registry, ResourceSet, Revision, UnitId};
+use dujiang_api::{Code, Document, DynKind, Kind, Object, Registry, ResourceSet, Revision, UnitId, tenancy};
 use dujiang_pki::{AllowedPeers, CertificateAuthority, Identity, Role, TokenIssuer, http_client};
 use dujiang_routing::RoutingTable;
 use dujiang_service::lock;
@@ -202,13 +202,29 @@ impl ServerState {
         Ok(self.entry(&kind.info.plural, name).await?.map(decode))
     }
 
-    /// Reads all resources of some kinds, except corrupt ones.
-    pub(crate) async fn resource_set(&self, plurals: &[&str]) -> ApiResult<ResourceSet> {
-        let mut entries = Vec::new();
+    /// Reads all resources of some kinds, except corrupt ones and, given a `tenant`, those of other tenants.
+    pub async fn documents(&self, plurals: &[&str], tenant: Option<&str>) -> ApiResult<Vec<Document>> {
+        let mut documents = Vec::new();
         for plural in plurals {
-            entries.extend(self.store().list(&format!("{plural}/")).await?.entries);
+            let tenant =
+                tenant.filter(|_| self.kinds.get(plural).is_some_and(|kind| kind.access.is_tenant_owned()));
+            let listing = self.store().list(&format!("{plural}/{}", tenant.unwrap_or_default())).await?;
+            let is_selected =
+                |item: &Document| tenant.is_none_or(|tenant| tenancy::is_within(item.name(), tenant));
+            documents.extend(listing.entries.iter().flat_map(codec::document).filter(is_selected));
         }
-        Ok(entries.iter().flat_map(codec::document).collect())
+        Ok(documents)
+    }
+
+    /// The resources against which a write of `name` is validated. Error messages thus cannot name another tenant's.
+    pub(crate) async fn resource_set(
+        &self,
+        plurals: &[&str],
+        kind: &DynKind,
+        name: &str,
+    ) -> ApiResult<ResourceSet> {
+        let tenant = kind.access.is_tenant_owned().then(|| tenancy::tenant(name));
+        Ok(self.documents(plurals, tenant).await?.into_iter().collect())
     }
 
     /// Reads a resource, or fails with 404.

@@ -6,9 +6,8 @@ use dujiang_access::audit::Entry;
 use dujiang_access::{Grant, Role};
 use dujiang_api::ids::check_name;
 use dujiang_api::operation::{UserAccess, UserChange};
-use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::validation::join;
-use dujiang_api::{Code, Kind, Revision};
+use dujiang_api::{Code, Revision};
 use dujiang_store::Txn;
 use jiff::Timestamp;
 use uuid::Uuid;
@@ -71,7 +70,7 @@ pub(crate) async fn plan(
     if old.as_ref().map(|old| access_of(&old.value)) != *was {
         return Err(conflict_error(app, name).await?);
     }
-    check_data_centers(app, &roles, old.as_ref().map(|old| &old.value.roles)).await?;
+    check_scopes(app, &roles, old.as_ref().map(|old| &old.value.roles)).await?;
     if let Some(Stored { value: user, revision }) = old {
         let disabled_note = if user.disabled { " (disabled)" } else { "" };
         let summary = format!("change {name}{disabled_note} from {} to {new_roles}", join(&user.roles));
@@ -120,16 +119,19 @@ pub(crate) fn access_of(user: &users::User) -> UserAccess {
     UserAccess { roles: user.roles.iter().map(ToString::to_string).collect(), disabled: user.disabled }
 }
 
-/// Checks that newly granted roles refer to existing data centers.
-async fn check_data_centers(
+/// Checks that newly granted roles refer to existing scopes.
+async fn check_scopes(
     app: &App,
     roles: &BTreeSet<Grant>,
     previous: Option<&BTreeSet<Grant>>,
 ) -> ApiResult<()> {
     let new = roles.iter().filter(|role| !previous.is_some_and(|previous| previous.contains(role)));
-    for dc in new.filter_map(|role| role.scope.as_ref()) {
-        if app.store().get(&DataCenterSpec::key(dc.as_str())).await?.is_none() {
-            return Err(ApiError::invalid(format!("roles: data center {dc} does not exist")));
+    for grant in new {
+        let (Some(scope), Some(key)) = (&grant.scope, grant.scope_key()) else { continue };
+        if app.store().get(&key).await?.is_none() {
+            let kind =
+                if grant.role.is_tenant_role() { "tenant, project or environment" } else { "data center" };
+            return Err(ApiError::invalid(format!("roles: {kind} {scope} does not exist")));
         }
     }
     Ok(())
@@ -167,7 +169,7 @@ fn save(name: &str, revision: Revision, user: &users::User) -> ApiResult<Txn> {
 
 /// Whether four-eyes approval applies: an activated, unscoped approver exists who differs from the caller or from some
 /// administrator. Until then the first administrator works alone.
-pub(crate) async fn approval_required(app: &App, caller: &str) -> ApiResult<bool> {
+pub async fn approval_required(app: &App, caller: &str) -> ApiResult<bool> {
     let listing = app.store().list(users::PREFIX).await?;
     let production = app.policies.spec().production;
     let (mut requesters, mut approvers) = (BTreeSet::from([caller]), BTreeSet::new());
@@ -178,7 +180,8 @@ pub(crate) async fn approval_required(app: &App, caller: &str) -> ApiResult<bool
             requesters.insert(name);
         }
         // Outside production the first user has every role, and must still be able to work alone.
-        if has_role(&Role::Approver) && (production || !Role::ALL.iter().all(has_role)) {
+        let has_all = Role::ALL.iter().filter(|role| !role.is_tenant_role()).all(has_role);
+        if has_role(&Role::Approver) && (production || !has_all) {
             approvers.insert(name);
         }
     }

@@ -1,13 +1,15 @@
 //! `GET /v1/audit`: queries the audit log.
 
-use axum::extract::{Query, State};
+use axum::extract::{Extension, Query, State};
 use dujiang_access::api::AuditPage;
 use dujiang_access::audit::Entry;
+use dujiang_api::Code;
 use serde::Deserialize;
 use utoipa::IntoParams;
 
 use crate::error::{ApiError, ApiResult};
 use crate::state::App;
+use crate::visibility::Visibility;
 
 /// Maximum page size.
 const PAGE_MAX: usize = 1_000;
@@ -30,11 +32,12 @@ pub(super) struct AuditQuery {
     result: Option<String>,
 }
 
-/// Lists audit entries, newest first.
+/// Lists audit entries, newest first. A tenant's administrator gets those about the resources in their scope.
 #[utoipa::path(get, path = "/v1/audit", tag = "users", params(AuditQuery),
     responses((status = 200, body = AuditPage)))]
 pub(super) async fn list(
     State(app): State<App>,
+    Extension(visibility): Extension<Visibility>,
     Query(query): Query<AuditQuery>,
 ) -> ApiResult<axum::Json<AuditPage>> {
     let limit = query.limit.unwrap_or(PAGE);
@@ -42,8 +45,19 @@ pub(super) async fn list(
         return Err(ApiError::invalid(format!("limit: {limit} is not between 1 and {PAGE_MAX}")));
     }
     let is = |wanted: &Option<String>, value: &str| wanted.as_ref().is_none_or(|wanted| wanted == value);
+    let is_visible = |entry: &Entry| {
+        let changed = entry.after.as_object().into_iter().chain(entry.before.as_object()).flatten();
+        // The path of an approval names only the operation.
+        let changed = changed.map(|(key, _)| key).filter(|_| entry.approval.is_some());
+        // A denial may name another tenant's user.
+        entry.result != Code::Forbidden
+            && changed.chain([&entry.object]).any(|key| visibility.includes_key(&app.kinds, key))
+    };
     let matches = |entry: &Entry| {
-        is(&query.user, &entry.user) && is(&query.action, &entry.action) && is(&query.result, &entry.result)
+        (visibility == Visibility::All || is_visible(entry))
+            && is(&query.user, &entry.user)
+            && is(&query.action, &entry.action)
+            && is(&query.result, &entry.result)
     };
     // The extra entry reveals whether there is a next page.
     let mut items = app.audit_log.read(query.before, limit + 1, matches).await?;

@@ -37,10 +37,10 @@ pub(crate) fn routes() -> Routes {
     all.add(Action::DiscoveryRead, routes!(app_tokens::jwks));
     all.add(Action::StatusRead, routes!(status::status));
     all.add(Action::StatusRead, routes!(status::watch_status));
-    all.add(Action::ResourcesRead, routes!(resources::list));
-    all.add(Action::ResourcesRead, routes!(resources::list_operations));
+    all.add_filtered(Action::ResourcesRead, routes!(resources::list));
+    all.add_filtered(Action::ResourcesRead, routes!(resources::list_operations));
     all.add(Action::ResourcesRead, routes!(resources::get));
-    all.add(Action::ResourcesRead, routes!(watch::watch));
+    all.add_filtered(Action::ResourcesRead, routes!(watch::watch));
     all.add_deferred(Action::ResourcesWrite, routes!(resources::put));
     all.add(Action::ResourcesDelete, routes!(resources::delete));
     all.add(Action::RoutingRead, routes!(routing::table));
@@ -68,7 +68,7 @@ pub(crate) fn routes() -> Routes {
     all.add(Action::UsersRead, routes!(users::get));
     all.add(Action::UsersWrite, routes!(users::put, users::delete));
     all.add(Action::UsersWrite, routes!(users::reset));
-    all.add(Action::AuditRead, routes!(audit::list));
+    all.add_filtered(Action::AuditRead, routes!(audit::list));
     all.add(Action::AppTokensIssue, routes!(app_tokens::issue_app_token));
     all.add(Action::ReportsRead, routes!(app_reports::get));
     all.add(Action::LogsRead, routes!(telemetry::logs));

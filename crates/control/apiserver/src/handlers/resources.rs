@@ -6,7 +6,7 @@ use axum::http::{HeaderMap, StatusCode};
 use axum::response::{IntoResponse, Response};
 use dujiang_access::Action;
 use dujiang_api::discovery::Discovery;
-use dujiang_api::operation::{Delete, OperationResponse, OperationSpec};
+use dujiang_api::operation::{Apply, Delete, OperationResponse, OperationSpec};
 use dujiang_api::resource::ResourceList;
 use dujiang_api::selector::Selector;
 use dujiang_api::{Code, Document, DynKind, Kind};
@@ -15,11 +15,12 @@ use serde_json::Value;
 use utoipa::IntoParams;
 
 use crate::admission::{self, AdmissionRequest};
-use crate::authz::UnauthorizedBody;
+use crate::authz::{self, UnauthorizedBody};
 use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult};
 use crate::precondition::{Precondition, WriteQuery, resource_response};
 use crate::state::App;
+use crate::visibility::Visibility;
 use crate::{codec, deletion, operations};
 
 /// Maximum page size, which keeps a page below a few MiB.
@@ -49,6 +50,7 @@ pub(super) async fn discovery(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
 ) -> ApiResult<Json<Discovery>> {
+    let reads_operations = authz::visibility(&app, &caller, OperationSpec::PLURAL).await.is_ok();
     // Evaluating the policies for every kind must not block lease renewals.
     let build = tokio::task::spawn_blocking(move || {
         let (mut discovery, policies) = (app.kinds.discovery(), app.policies.get());
@@ -56,9 +58,19 @@ pub(super) async fn discovery(
             let allowed = [Action::ResourcesRead, Action::ResourcesWrite, Action::ResourcesDelete]
                 .iter()
                 .filter(|action| {
-                    policies
-                        .authorize_any_scope(&caller.name, &caller.grants, **action, &info.plural, *access)
-                        .is_ok()
+                    // A tenant's users read the operations on their resources.
+                    reads_operations
+                        && **action == Action::ResourcesRead
+                        && info.plural == OperationSpec::PLURAL
+                        || policies
+                            .authorize_any_scope(
+                                &caller.name,
+                                &caller.grants,
+                                **action,
+                                &info.plural,
+                                *access,
+                            )
+                            .is_ok()
                 });
             discovery.allowed_actions.insert(info.plural.clone(), allowed.map(Action::to_string).collect());
         }
@@ -79,6 +91,7 @@ pub(super) async fn schema(State(app): State<App>, Path(kind): Path<String>) -> 
     responses((status = 200, body = ref("#/components/schemas/ResourceList"))))]
 pub(super) async fn list(
     State(app): State<App>,
+    Extension(visibility): Extension<Visibility>,
     Path(kind): Path<String>,
     Query(query): Query<ListQuery>,
 ) -> ApiResult<Json<ResourceList>> {
@@ -90,8 +103,10 @@ pub(super) async fn list(
     let listing = app.store().list(&kind.key("")).await?;
     let after = kind.key(&query.after.unwrap_or_default());
     let documents = listing.entries.iter().filter(|entry| entry.key > after).map(codec::document);
-    let mut matching =
-        documents.filter(|result| !matches!(result, Ok(item) if !selector.matches(&item.metadata.labels)));
+    let mut matching = documents.filter(|result| match result {
+        Ok(item) => selector.matches(&item.metadata.labels) && visibility.includes_document(&app.kinds, item),
+        Err(_) => visibility == Visibility::All,
+    });
     let items: Vec<Document> = matching.by_ref().take(limit).collect::<Result<_, _>>()?;
     let next = matching.next().and(items.last()).map(|last| last.name().to_owned());
     Ok(Json(ResourceList { revision: listing.revision, items, next }))
@@ -103,9 +118,10 @@ pub(super) async fn list(
     responses((status = 200, body = ref("#/components/schemas/ResourceList"))))]
 pub(super) async fn list_operations(
     app: State<App>,
+    visibility: Extension<Visibility>,
     query: Query<ListQuery>,
 ) -> ApiResult<Json<ResourceList>> {
-    list(app, Path(OperationSpec::PLURAL.to_owned()), query).await
+    list(app, visibility, Path(OperationSpec::PLURAL.to_owned()), query).await
 }
 
 /// Reads a resource.
@@ -129,7 +145,8 @@ pub(super) async fn get(
         ("If-None-Match" = Option<String>, Header, description = "* to only create")),
     request_body = ref("#/components/schemas/ResourceInput"), responses(
     (status = 200, body = ref("#/components/schemas/Resource"), description = "Updated or unchanged"),
-    (status = 201, body = ref("#/components/schemas/Resource"), description = "Created")))]
+    (status = 201, body = ref("#/components/schemas/Resource"), description = "Created"),
+    (status = 202, body = OperationResponse, description = "Awaiting approval")))]
 pub(super) async fn put(
     State(app): State<App>,
     Extension(caller): Extension<Caller>,
@@ -175,25 +192,25 @@ async fn write(
     let precondition = Precondition::of(headers)?;
     let _lock = app.write_lock.lock().await;
     for _ in 0..WRITE_ATTEMPTS {
-        let old = app.document(kind, name).await?;
-        if old.is_none() && input.is_none() {
-            return Err(ApiError::not_found(&kind.info.kind, name));
-        }
-        precondition.check(old.as_ref().map(|old| old.metadata.revision))?;
-        let mut request =
-            AdmissionRequest { caller, kind, name, old, new: None, input, needs_approval: false };
+        let mut request = AdmissionRequest::load(app, caller, kind, name, input).await?;
+        precondition.check(request.old.as_ref().map(|old| old.metadata.revision))?;
         admission::admit(app, &mut request).await?;
-        let AdmissionRequest { old, new, needs_approval, .. } = request;
-        if needs_approval {
-            let params = Delete { kind: kind.info.plural.clone(), object: name.to_owned() };
-            let submitted = operations::submit(app, caller, &params).await?;
+        if request.needs_approval == Some(true) {
+            let (kind, object) = (kind.info.plural.clone(), name.to_owned());
+            let submitted = match input.cloned() {
+                Some(document) => {
+                    operations::submit(app, caller, &Apply { kind, object, document, base: request.base() })
+                        .await?
+                }
+                None => operations::submit(app, caller, &Delete { kind, object }).await?,
+            };
             let response = if dry_run { submitted.response } else { submitted.commit(app).await? };
             return Ok((StatusCode::ACCEPTED, Json(response)).into_response());
         }
-        let new = new.or_else(|| old.clone().map(deletion::mark));
-        let mut new = new.ok_or_else(|| ApiError::new(Code::Internal, "admission produced no resource"))?;
+        let old = request.old.clone();
+        let (mut new, txn) = request.into_txn()?;
         if !dry_run && (old.as_ref() != Some(&new) || deletion::is_complete(&new)) {
-            match app.commit(deletion::store_or_remove(kind, &new)?).await {
+            match app.commit(txn).await {
                 Err(error) if error.0.code == Code::RevisionConflict => continue,
                 result => new.metadata.revision = result?,
             }

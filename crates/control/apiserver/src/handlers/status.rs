@@ -6,15 +6,18 @@ use axum::Extension;
 use axum::extract::{Query, State};
 use axum::response::Response;
 use axum::response::sse::Event;
-use dujiang_api::Code;
+use dujiang_api::operation::OperationSpec;
 use dujiang_api::status::Status;
+use dujiang_api::{Code, Kind as _};
 use dujiang_service::http::Disconnect;
 use serde::Deserialize;
 
+use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult, store_unreachable};
 use crate::state::App;
-use crate::status;
 use crate::stream::{Closed, respond};
+use crate::visibility::{Visibility, owned_name};
+use crate::{authz, status};
 
 /// Store timeout of the readiness probe.
 const READY_TIME_MAX: Duration = Duration::from_secs(1);
@@ -51,12 +54,31 @@ pub(super) struct StatusQuery {
     responses((status = 200, body = Status)))]
 pub(super) async fn status(
     State(app): State<App>,
+    Extension(caller): Extension<Caller>,
     Query(query): Query<StatusQuery>,
 ) -> ApiResult<axum::Json<Status>> {
     if !query.last && !app.leader.is_store_reachable() {
         return Err(store_unreachable());
     }
-    Ok(axum::Json(status::status(&app)))
+    Ok(axum::Json(status_for(&app, &visibility(&app, &caller).await)))
+}
+
+async fn visibility(app: &App, caller: &Caller) -> Visibility {
+    authz::visibility(app, caller, OperationSpec::PLURAL).await.unwrap_or(Visibility::Scopes(Vec::new()))
+}
+
+/// The status without anything that names another tenant's resources.
+fn status_for(app: &App, visibility: &Visibility) -> Status {
+    let is_visible = |key: &str| owned_name(&app.kinds, key).is_none_or(|name| visibility.includes(name));
+    let mut status = status::status(app);
+    status.unreadable.retain(|key, _| is_visible(key));
+    status.operations.retain(|operation| {
+        let target = &operation.spec.target;
+        // User changes name the users and scopes of all tenants.
+        (*visibility == Visibility::All || target.kind != "users")
+            && is_visible(&format!("{}/{}", target.kind, target.name))
+    });
+    status
 }
 
 /// Streams `status` events: one immediately, then about one per second.
@@ -64,8 +86,10 @@ pub(super) async fn status(
     (status = 200, body = Object, content_type = "text/event-stream")))]
 pub(super) async fn watch_status(
     State(app): State<App>,
+    Extension(caller): Extension<Caller>,
     Extension(disconnect): Extension<Disconnect>,
 ) -> ApiResult<Response> {
+    let (visibility, server) = (visibility(&app, &caller).await, app.clone());
     let mut snapshots = app.status_json.subscribe();
     app.status_wake.notify_one();
     respond(&app, disconnect, |sender| async move {
@@ -75,7 +99,11 @@ pub(super) async fn watch_status(
                 () = sender.closed() => return Err(Closed),
             }
             let text = snapshots.borrow_and_update().clone();
-            sender.send(Event::default().event("status").data(text)).await?;
+            if visibility == Visibility::All {
+                sender.send(Event::default().event("status").data(text)).await?;
+            } else {
+                sender.send_json("status", None, &status_for(&server, &visibility)).await?;
+            }
         }
     })
 }

@@ -5,10 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use axum::extract::{Extension, Query, State};
 use axum::http::HeaderMap;
 use axum::response::Response;
-use dujiang_access::Action;
 use dujiang_api::resource::{Deleted, ResourceList};
 use dujiang_api::selector::Selector;
-use dujiang_api::{Document, Revision, Scope};
+use dujiang_api::{Document, Revision};
 use dujiang_service::http::Disconnect;
 use dujiang_store::{Entry, Event, Store, Watch};
 use serde::Deserialize;
@@ -19,6 +18,7 @@ use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult};
 use crate::state::App;
 use crate::stream::{Closed, Sender, respond};
+use crate::visibility::Visibility;
 use crate::{authz, codec};
 
 #[derive(Debug, Deserialize, IntoParams)]
@@ -47,8 +47,8 @@ pub(super) async fn watch(
     headers: HeaderMap,
 ) -> ApiResult<Response> {
     let kinds = authorized_kinds(&app, &caller, query.kinds.as_deref()).await?;
-    let mut filter =
-        Filter { kinds, selector: parse_selector(query.selector.as_deref())?, hidden: BTreeSet::new() };
+    let selector = parse_selector(query.selector.as_deref())?;
+    let mut filter = Filter { app: app.clone(), kinds, selector, sent: BTreeMap::new() };
     let last_event_id =
         headers.get("last-event-id").map(|id| id.to_str().unwrap_or_default().parse()).transpose();
     let last_event_id = last_event_id.map_err(|_| ApiError::invalid("Last-Event-ID: is not a revision"))?;
@@ -76,12 +76,12 @@ pub(super) async fn watch(
     })
 }
 
-/// The names of the kinds to watch, by plural.
+/// The name and the visibility of each kind to watch, by plural.
 async fn authorized_kinds(
     app: &App,
     caller: &Caller,
     requested: Option<&str>,
-) -> ApiResult<BTreeMap<String, String>> {
+) -> ApiResult<BTreeMap<String, (String, Visibility)>> {
     let plurals: BTreeSet<&str> = match requested {
         Some(list) => list.split(',').collect(),
         None => app.kinds.iter().map(|kind| kind.info.plural.as_str()).collect(),
@@ -90,8 +90,8 @@ async fn authorized_kinds(
     for plural in plurals {
         let kind =
             app.kind(plural).map_err(|error| ApiError::invalid(format!("kinds: {}", error.0.detail)))?;
-        match authz::authorize(app, caller, Action::ResourcesRead, plural, "", &Scope::default()).await {
-            Ok(()) => drop(kinds.insert(plural.to_owned(), kind.info.kind.clone())),
+        match authz::visibility(app, caller, plural).await {
+            Ok(visibility) => drop(kinds.insert(plural.to_owned(), (kind.info.kind.clone(), visibility))),
             Err(error) if requested.is_some() => return Err(error),
             Err(_) => {}
         }
@@ -101,17 +101,30 @@ async fn authorized_kinds(
 
 /// Selects the resources of one watch.
 struct Filter {
-    kinds: BTreeMap<String, String>,
+    app: App,
+    kinds: BTreeMap<String, (String, Visibility)>,
     selector: Selector,
-    /// Keys of existing resources that the client is known not to have.
-    hidden: BTreeSet<String>,
+    /// Whether the client has a resource, by key. A resumed watch does not know this for all.
+    sent: BTreeMap<String, bool>,
 }
 
 impl Filter {
-    /// The kind and name in a key, if the kind is watched.
-    fn parse_key(&self, key: &str) -> Option<(String, String)> {
+    /// The kind, its visibility and the name in a key, if the kind is watched.
+    fn parse_key<'a>(&'a self, key: &'a str) -> Option<(&'a str, &'a Visibility, &'a str)> {
         let (plural, name) = key.split_once('/')?;
-        Some((self.kinds.get(plural)?.clone(), name.to_owned()))
+        self.kinds.get(plural).map(|(kind, visibility)| (kind.as_str(), visibility, name))
+    }
+
+    /// Returns whether the client gets this resource, and records that.
+    fn select(&mut self, key: &str, document: &Document) -> bool {
+        let is_visible = self
+            .parse_key(key)
+            .is_some_and(|(_, visibility, _)| visibility.includes_document(&self.app.kinds, document));
+        let is_selected = is_visible && self.selector.matches(&document.metadata.labels);
+        if is_visible {
+            self.sent.insert(key.to_owned(), is_selected);
+        }
+        is_selected
     }
 
     /// Lists only the watched kinds, and returns the watch that continues from the result.
@@ -137,24 +150,22 @@ impl Filter {
         }
         let mut items = Vec::new();
         for (key, entry) in entries {
-            match decode(&entry).filter(|document| self.selector.matches(&document.metadata.labels)) {
-                Some(document) => items.push(document),
-                None => drop(self.hidden.insert(key)),
-            }
+            items.extend(decode(&entry).filter(|document| self.select(&key, document)));
         }
         Ok((ResourceList { revision, items, next: None }, watch))
     }
 
     /// Sends a store event. A resource that stops matching the selector is sent as deleted.
     async fn forward(&mut self, sender: &Sender, event: &Event, revision: Revision) -> Result<(), Closed> {
-        let Some((kind, name)) = self.parse_key(event.key()) else { return Ok(()) };
-        let mut was_visible = !self.hidden.remove(event.key());
+        let Some((kind, visibility, name)) = self.parse_key(event.key()) else { return Ok(()) };
+        let (kind, name) = (kind.to_owned(), name.to_owned());
+        let may_have = visibility.includes_key(&self.app.kinds, event.key());
+        let mut was_visible = self.sent.remove(event.key()).unwrap_or(may_have);
         if let Event::Put(entry) = event {
             let Some(document) = decode(entry) else { return Ok(()) };
-            if self.selector.matches(&document.metadata.labels) {
+            if self.select(&entry.key, &document) {
                 return sender.send_json("put", Some(revision), &document).await;
             }
-            self.hidden.insert(entry.key.clone());
             was_visible &= entry.created < revision;
         }
         if was_visible {

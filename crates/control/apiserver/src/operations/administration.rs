@@ -1,4 +1,4 @@
-//! The workflows that defer an administrative change until four-eyes approval: user changes, deletions and host joins.
+//! The workflows that defer an administrative change until four-eyes approval: user changes, resource writes and host joins.
 //!
 //! Each change commits in the transaction of its approval, and is recorded in the audit log.
 
@@ -6,14 +6,18 @@ use std::time::Duration;
 
 use async_trait::async_trait;
 use dujiang_access::Action;
-use dujiang_api::operation::{ChangeUser, Delete, Join, Operation};
+use dujiang_api::Code;
+use dujiang_api::operation::{Apply, ChangeUser, Delete, Join, Operation};
+use dujiang_store::Txn;
 use dujiang_workflow::{Progress, Step};
 
 use super::workflow::{Admission, Context, Execution, Workflow, Workflows};
+use crate::admission::{self, AdmissionRequest};
 use crate::authn::passwords;
 use crate::caller::Caller;
-use crate::error::ApiResult;
-use crate::{deletion, join_tokens, user_changes};
+use crate::error::{ApiError, ApiResult};
+use crate::state::App;
+use crate::{join_tokens, user_changes};
 
 /// Gives an approver one working day.
 const APPROVAL_TTL: Duration = Duration::from_secs(24 * 60 * 60);
@@ -21,6 +25,7 @@ const APPROVAL_TTL: Duration = Duration::from_secs(24 * 60 * 60);
 pub(crate) fn built_in() -> Workflows {
     let mut workflows = Workflows::default();
     workflows.register::<ChangeUserWorkflow>();
+    workflows.register::<ApplyWorkflow>();
     workflows.register::<DeleteWorkflow>();
     workflows.register::<JoinWorkflow>();
     workflows
@@ -52,6 +57,55 @@ impl Workflow for ChangeUserWorkflow {
     }
 }
 
+/// Admits an approved put, or a deletion without `apply`, again and returns its transaction.
+async fn readmit(
+    app: &App,
+    operation: &Operation,
+    plural: &str,
+    name: &str,
+    apply: Option<&Apply>,
+) -> ApiResult<Txn> {
+    let (caller, input) =
+        (Caller::requester(&operation.spec.requested_by), apply.map(|apply| &apply.document));
+    let mut request = AdmissionRequest::load(app, &caller, app.kind(plural)?, name, input).await?;
+    if apply.is_some_and(|apply| apply.base != request.base()) {
+        let detail =
+            format!("{plural}/{name} has changed since the request; reject it and request the change again");
+        return Err(ApiError::new(Code::Rejected, detail));
+    }
+    request.approved = true;
+    admission::admit(app, &mut request).await?;
+    Ok(request.into_txn()?.1)
+}
+
+struct ApplyWorkflow;
+
+#[async_trait]
+impl Workflow for ApplyWorkflow {
+    type Params = Apply;
+    type Step = ();
+
+    const STEPS: &'static [Step<()>] = &[Step::new((), "apply")];
+    const EXECUTION: Execution = Execution::Inline;
+    const ACTION: Option<Action> = None;
+    const EVIDENCE: bool = false;
+
+    async fn admit(_: &mut Context, _: &Caller, params: &Apply) -> ApiResult<Admission> {
+        let verb = if params.base.is_some() { "update" } else { "create" };
+        Ok(Admission::new(format!("{verb} {}/{}", params.kind, params.object)).approval(APPROVAL_TTL))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &Apply,
+        (): (),
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        ctx.txn = readmit(&ctx.app, operation, &params.kind, &params.object, Some(params)).await?;
+        Ok(Progress::Done)
+    }
+}
+
 struct DeleteWorkflow;
 
 #[async_trait]
@@ -68,8 +122,13 @@ impl Workflow for DeleteWorkflow {
         Ok(Admission::new(format!("delete {}/{}", params.kind, params.object)).approval(APPROVAL_TTL))
     }
 
-    async fn run(ctx: &mut Context, params: &Delete, (): (), _: &mut Operation) -> ApiResult<Progress> {
-        ctx.txn = deletion::plan(&ctx.app, &params.kind, &params.object).await?;
+    async fn run(
+        ctx: &mut Context,
+        params: &Delete,
+        (): (),
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        ctx.txn = readmit(&ctx.app, operation, &params.kind, &params.object, None).await?;
         Ok(Progress::Done)
     }
 }

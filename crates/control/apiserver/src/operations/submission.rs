@@ -1,7 +1,7 @@
 //! Admits new operations and applies four-eyes approvals. This is the only approval path of the server.
 
 use dujiang_api::operation::{Operation, OperationResponse, OperationSpec, OperationState, Params};
-use dujiang_api::{Code, Kind as _};
+use dujiang_api::{Code, Kind as _, tenancy};
 use dujiang_store::{Txn, resources};
 use dujiang_workflow::{Progress, Rejection};
 use jiff::Timestamp;
@@ -13,7 +13,7 @@ use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult};
 use crate::state::App;
 
-/// Maximum number of operations awaiting approval.
+/// Maximum number of operations awaiting approval, for the platform and for each tenant.
 const AWAITING_MAX: usize = 100;
 /// Length of a name's `TYPE-TARGET` prefix that leaves space for the suffix in a DNS label.
 const NAME_PREFIX_MAX: usize = 46;
@@ -76,7 +76,7 @@ pub(super) async fn admit(
     let admission = lookup(app, &spec.kind)?.workflow.admit(&mut ctx, caller, &spec.params).await?;
     if admission.approval_ttl.is_some() {
         require_person(caller)?;
-        check_approval_queue(&ctx.active, &spec)?;
+        check_approval_queue(app, &ctx.active, &spec)?;
     }
     let epoch = spec.unit().and_then(|unit| Some(app.cache().units.get(&unit)?.status.epoch));
     let name = generate_name(&spec.kind, &spec.target.name);
@@ -142,12 +142,18 @@ fn is_active(operation: &mut Operation) -> bool {
     !operation.status.state.is_finished()
 }
 
-fn check_approval_queue(active: &[Operation], spec: &OperationSpec) -> ApiResult<()> {
+fn check_approval_queue(app: &App, active: &[Operation], spec: &OperationSpec) -> ApiResult<()> {
+    let tenant = |spec: &OperationSpec| {
+        let is_owned = app.kinds.get(&spec.target.kind).is_some_and(|kind| kind.access.is_tenant_owned());
+        is_owned.then(|| tenancy::tenant(&spec.target.name).to_owned())
+    };
     let awaiting = || active.iter().filter(|other| other.status.state == OperationState::Awaiting);
     let detail =
         match awaiting().find(|other| other.spec.kind == spec.kind && other.spec.params == spec.params) {
             Some(other) => format!("the identical request {} is already awaiting approval", other.name()),
-            None if awaiting().count() < AWAITING_MAX => return Ok(()),
+            None if awaiting().filter(|other| tenant(&other.spec) == tenant(spec)).count() < AWAITING_MAX => {
+                return Ok(());
+            }
             None => format!("{AWAITING_MAX} operations are awaiting approval; approve or reject some first"),
         };
     Err(ApiError::new(Code::Rejected, detail))

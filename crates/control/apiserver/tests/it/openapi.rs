@@ -37,7 +37,7 @@ async fn serves_every_documented_route() {
             }
         }
     }
-    assert_eq!(operations, 69);
+    assert_eq!(operations, 77);
 }
 
 #[tokio::test]

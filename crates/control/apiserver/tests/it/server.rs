@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use dujiang_api::Problem;
@@ -12,7 +12,7 @@ use dujiang_apiserver::{Extensions, Server, Trust};
 use dujiang_evidence::{SignatureAlgorithm, Signer};
 use dujiang_failover::Signing;
 use dujiang_pki::testing::TestCa;
-use dujiang_pki::{AllowedPeers, Connector, Role, http_client};
+use dujiang_pki::{AllowedPeers, Connector, EngineIdentity, Role, http_client};
 use dujiang_store::Store;
 use dujiang_unit::Timing;
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
@@ -26,6 +26,8 @@ use crate::recording_store::RecordingStore;
 pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 
 const ANY_PORT: &str = "127.0.0.1:0";
+
+static ENGINE_IDENTITY: LazyLock<EngineIdentity> = LazyLock::new(|| EngineIdentity::generate().unwrap());
 
 /// Short timeouts. Reports stay fresh long enough for a busy machine, but expire before a lease.
 pub(crate) fn timing() -> Timing {
@@ -151,6 +153,8 @@ impl TestServer {
         let listen = listen.parse().unwrap();
         let store = Arc::new(RecordingStore(self.open_store().await, Arc::clone(&self.listed_prefixes)));
         let mut extensions = dujiang_failover::extensions(signing());
+        dujiang_cloud::register(&mut extensions, ENGINE_IDENTITY.clone());
+        dujiang_billing::register(&mut extensions);
         (self.extend)(&mut extensions);
         let (ca, store_ca) = (self.ca.ca(), self.store_ca.ca());
         let secret = PlatformSecret("a secret".to_owned());
@@ -274,6 +278,19 @@ impl TestServer {
         let body = response.text().await.unwrap();
         assert_eq!(status, StatusCode::OK, "{path}: {body}");
         serde_json::from_str(&body).unwrap()
+    }
+
+    /// Polls a path until its JSON meets the condition, and returns that.
+    pub(crate) async fn wait_for(&self, path: &str, condition: impl Fn(&Value) -> bool) -> Value {
+        let started = Instant::now();
+        loop {
+            let value = self.get(path).await;
+            if condition(&value) {
+                return value;
+            }
+            assert!(started.elapsed() < DEADLINE, "{path} remains {value}");
+            tokio::time::sleep(Duration::from_millis(50)).await;
+        }
     }
 
     pub(crate) async fn try_put(&self, path: &str, body: &Value) -> Response {

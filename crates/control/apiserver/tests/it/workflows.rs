@@ -1,7 +1,5 @@
 //! The workflow engine in the server: fault injection into every registered workflow, and the generic endpoints.
 
-use std::time::{Duration, Instant};
-
 use dujiang_access::Action;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState, Params, Target, WorkflowInfo};
 use dujiang_api::unit::{LastFailover, UnitSpec};
@@ -9,6 +7,7 @@ use dujiang_api::{Code, Epoch};
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, ServerDriver, Workflow};
+use dujiang_iaas::kinds::EnvironmentSpec;
 use dujiang_store::Txn;
 use dujiang_workflow::testing::check_every_step;
 use dujiang_workflow::{Driver, Progress, Step};
@@ -17,8 +16,11 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::fleet::{Fleet, UNIT, dc, drain_of, operation, operations, request_move, serving};
-use crate::server::{DEADLINE, TestServer, data_center, problem};
+use crate::server::{TestServer, data_center, problem};
+use crate::tenants::make_cloud;
 
+/// The workflows whose steps act on Incus, which `incus.rs` tests.
+const ENGINE_WORKFLOWS: [&str; 3] = ["restore-snapshot", "drain-member", "undrain-member"];
 const UNIT_KEY: &str = "units/unit-1";
 
 /// The server's driver, operated by the test, with a fleet that reports while a step waits.
@@ -69,6 +71,23 @@ impl Case {
             "delete" => {
                 server.put("/v1/datacenters/d", &data_center(14)).await;
                 (json!({"kind": "datacenters", "object": "d"}), ("datacenters/d", ""))
+            }
+            "apply" => (
+                json!({"kind": "datacenters", "object": "d", "document": data_center(14)}),
+                ("datacenters/d", ""),
+            ),
+            "undelete" => {
+                make_cloud(&server).await;
+                server.put("/v1/environments/emei-web-prod", &json!({"spec": {"zone": "internal"}})).await;
+                let system = json!({"spec": {"address": "127.0.0.1", "health_port": 1}});
+                server.put("/v1/externalsystems/emei-web-prod-host", &system).await;
+                let mut environment = app.require::<EnvironmentSpec>("emei-web-prod").await.unwrap();
+                environment.metadata.deleted_at = Some(now);
+                app.save(environment).await.unwrap();
+                (
+                    json!({"kind": "environments", "object": "emei-web-prod"}),
+                    ("environments/emei-web-prod", "/metadata/deleted_at"),
+                )
             }
             "change-user" => {
                 server.put("/v1/users/li", &json!({"roles": ["member"]})).await;
@@ -137,7 +156,8 @@ async fn every_step_survives_failure_and_repetition() {
     assert!(
         workflows.len() >= 12 && workflows.iter().all(|workflow| workflow.schema["properties"].is_object())
     );
-    for WorkflowInfo { kind, .. } in workflows {
+    for WorkflowInfo { kind, .. } in workflows.into_iter().filter(|it| !ENGINE_WORKFLOWS.contains(&&*it.kind))
+    {
         let (_, steps) = ServerDriver::new(server.app(), &kind).unwrap();
         let verify = async |case: Case, operation: Operation| {
             let succeeded = operation.status.state == OperationState::Succeeded;
@@ -223,11 +243,7 @@ impl Workflow for Reserve {
 }
 
 async fn wait_for(server: &TestServer, path: &str, pointer: &str, expected: &str) {
-    let started = Instant::now();
-    while server.get(path).await.pointer(pointer).is_none_or(|value| value != expected) {
-        assert!(started.elapsed() < DEADLINE, "{path}{pointer} never became {expected}");
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    server.wait_for(path, |value| value.pointer(pointer).is_some_and(|value| value == expected)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
