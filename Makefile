@@ -6,15 +6,22 @@ MANIFEST ?= examples/two-regions.yaml
 DC ?= chengdu-1
 ARGS ?=
 # All release builds select the same packages, so that they share features and compiled dependencies.
-RELEASE := cargo build --release --locked $(addprefix -p dujiang-,cli bank bank-tools lists lab logs)
+RELEASE := cargo build --release --locked $(addprefix -p dujiang-,cli bank bank-tools gateway iaas lists lab logs)
 
 .PHONY: help up down build release test test-engines test-full guide reference drill chaos bench bench-ledger bench-ledger-large bench-telemetry bench-end-of-day lint clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' Makefile
 
-up: build ## build and run examples/two-regions.yaml until Ctrl-C
+# A file of pools extends the default platform, and needs Incus.
+up: build ## build and run examples/two-regions.yaml until Ctrl-C; MANIFEST=examples/cloud.yaml adds Incus
+ifeq ($(shell grep -ls '^kind: Pool' $(MANIFEST)),)
 	$(TARGET)/debug/dujiang up -f $(MANIFEST) $(ARGS)
+else
+	@scripts/install-deps incus
+	@scripts/incus start
+	@TARGET=$(TARGET) scripts/cloud up $(MANIFEST) $(ARGS)
+endif
 
 down: ## stop a detached platform
 	$(TARGET)/debug/dujiang down $(ARGS)
@@ -34,8 +41,9 @@ test: ## unit and integration tests and the main whole-platform scenarios; ARGS=
 	@scripts/install-deps test
 	@scripts/test default $(ARGS)
 
-test-engines: ## short tests that need root
+test-engines: ## short tests that need root or Incus
 	@scripts/install-deps test
+	@scripts/install-deps incus
 	@scripts/test engines $(ARGS)
 
 test-full: ## all remaining tests: long whole-platform scenarios, API fuzzing and the guides
@@ -60,8 +68,9 @@ chaos: ## inject network, disk, clock and process faults; writes docs/reference/
 	$(RELEASE) --bins
 	$(TARGET)/release/chaos $(ARGS)
 
-bench: release ## failover and gateway benchmarks against their peers
+bench: release ## failover, gateway and cloud benchmarks against their peers
 	@scripts/install-deps bench
+	$(RELEASE) --example serve --example upstream --example rate
 	bench/run $(ARGS)
 
 bench-ledger: release ## transfers per second against pgbench's TPC-B

@@ -1,0 +1,71 @@
+//! The admission step for catalog, placement, quota and zone approval.
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::unit::UnitSpec;
+use dujiang_api::{Kind as _, Scope, tenancy};
+use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::{App, approval_required, authz};
+use dujiang_iaas::kinds::{FlowRuleSpec, ImageSpec, PoolSpec, PriceListSpec, TenantSpec};
+use dujiang_iaas::{Inventory, admission};
+use dujiang_store::resources;
+use jiff::Timestamp;
+use uuid::Uuid;
+
+/// Reads the whole inventory from the store.
+pub(crate) async fn inventory(app: &App) -> ApiResult<Inventory> {
+    Ok(Inventory::of(&app.documents(Inventory::KINDS, None).await?))
+}
+
+pub(crate) struct CloudAdmission;
+
+#[async_trait]
+impl AdmissionStep for CloudAdmission {
+    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+        let inventory = match request.kind.info.plural.as_str() {
+            UnitSpec::PLURAL if request.old.is_none() => {
+                Inventory::of(&app.documents(&[TenantSpec::PLURAL, UnitSpec::PLURAL], None).await?)
+            }
+            PoolSpec::PLURAL | ImageSpec::PLURAL | PriceListSpec::PLURAL => inventory(app).await?,
+            _ if request.kind.access.is_tenant_owned() => inventory(app).await?,
+            _ => return Ok(()),
+        };
+        let needs_approval = match (request.new.take(), &request.old) {
+            (Some(new), old) => {
+                if new.kind == FlowRuleSpec::KIND && !request.approved {
+                    // A rule also opens the source's ACL. Authorizing it first hides whether the source exists.
+                    let from = new.spec["from"].as_str().unwrap_or_default();
+                    let name = format!("{}-rule", tenancy::environment(from).unwrap_or(from));
+                    let (action, scope) = (Action::ResourcesWrite, Scope::default());
+                    authz::authorize(app, request.caller, action, FlowRuleSpec::PLURAL, &name, &scope)
+                        .await?;
+                }
+                let mut new_uid = || Uuid::new_v4().to_string();
+                let admitted =
+                    admission::admit(&inventory, &new, old.as_ref(), Timestamp::now(), &mut new_uid);
+                let admitted = admitted.map_err(ApiError)?;
+                for document in &admitted.created {
+                    let key = app
+                        .kinds
+                        .find(&document.kind)
+                        .map(|kind| kind.key(document.name()))
+                        .unwrap_or_default();
+                    let txn = std::mem::take(&mut request.txn).check(&*key, document.metadata.revision);
+                    request.txn = txn.put(key, resources::encode(document)?);
+                }
+                request.new = Some(admitted.document);
+                Some(admitted.needs_approval)
+            }
+            (None, Some(old)) => {
+                admission::admit_deletion(&inventory, old, Timestamp::now()).map_err(ApiError)?
+            }
+            (None, None) => None,
+        };
+        // As for the platform's own resources, an administrator works alone until there is an approver.
+        let works_alone =
+            request.caller.is_administrator() && !approval_required(app, &request.caller.name).await?;
+        request.needs_approval = needs_approval.map(|needed| needed && !works_alone);
+        Ok(())
+    }
+}

@@ -1,0 +1,137 @@
+//! HTTP handlers for commands in machines, flow checks and the engine certificate.
+
+use std::time::Duration;
+
+use axum::extract::{Extension, Path, Query, State};
+use dujiang_access::Action;
+use dujiang_api::Code;
+use dujiang_apiserver::App;
+use dujiang_apiserver::body::Json;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::router::Routes;
+use dujiang_apiserver::visibility::Visibility;
+use dujiang_iaas::flow::{self, FlowVerdict};
+use dujiang_iaas::kinds::{MachineSpec, Protocol, ProvisionState};
+use dujiang_iaas::requests::{ExecRequest, ExecResponse};
+use reqwest::Method;
+use serde::Deserialize;
+use serde_json::{Value, json};
+use utoipa::IntoParams;
+use utoipa_axum::routes;
+
+use crate::admission::inventory;
+use crate::incus::{self, Engines, Incus, text};
+
+/// How long a request waits for its command; less than the server's request timeout.
+const EXEC_TIMEOUT: Duration = Duration::from_secs(15);
+const OUTPUT_BYTES_MAX: usize = 1 << 20;
+
+pub(crate) fn routes(routes: &mut Routes) {
+    routes.add(Action::MachinesExec, routes!(exec));
+    routes.add_filtered(Action::ResourcesRead, routes!(check_flow));
+    routes.add(Action::DiscoveryRead, routes!(engine_certificate));
+}
+
+/// Runs a command in a machine and waits up to 15 seconds for it.
+#[utoipa::path(post, path = "/v1/machines/{name}/exec", tag = "cloud", params(("name" = String, Path,)),
+    request_body = ExecRequest, responses((status = 200, body = ExecResponse)))]
+async fn exec(
+    State(app): State<App>,
+    Path(name): Path<String>,
+    Json(request): Json<ExecRequest>,
+) -> ApiResult<axum::Json<ExecResponse>> {
+    if request.command.is_empty() {
+        return Err(ApiError::invalid("command: must not be empty"));
+    }
+    let machine = app.require::<MachineSpec>(&name).await?;
+    if machine.status.state != ProvisionState::Running {
+        return Err(ApiError::new(
+            Code::Rejected,
+            format!("{name} is not running; see `dujiang describe machine {name}`"),
+        ));
+    }
+    let incus = Incus::of_pool(&app, &machine.status.pool).await?;
+    // The task outlives a timeout, so that it still deletes the output from the host.
+    let task = tokio::spawn(async move { run_command(&incus, &name, &request.command).await });
+    let Ok(result) = tokio::time::timeout(EXEC_TIMEOUT, task).await else {
+        let detail = format!(
+            "the command is still running after {} s; use SSH for long commands",
+            EXEC_TIMEOUT.as_secs()
+        );
+        return Err(ApiError::new(Code::OutcomeUnknown, detail));
+    };
+    Ok(axum::Json(result.map_err(ApiError::internal)??))
+}
+
+async fn run_command(incus: &Incus, name: &str, command: &[String]) -> incus::Result<ExecResponse> {
+    let body = json!({"command": command, "record-output": true});
+    let id = incus.start(Method::POST, &format!("/instances/{name}/exec"), &body).await?.unwrap_or_default();
+    let operation = loop {
+        if let Some(operation) = incus.poll(&id).await? {
+            break operation;
+        }
+    };
+    // Incus also marks the operation as failed if the exit status is 126 or 127.
+    let Some(exit_code) = operation["metadata"]["return"].as_i64() else {
+        return Err(incus::Error::failed(text(&operation["err"])));
+    };
+    let output = &operation["metadata"]["output"];
+    Ok(ExecResponse {
+        exit_code,
+        stdout: take_output(incus, &output["1"]).await?,
+        stderr: take_output(incus, &output["2"]).await?,
+    })
+}
+
+/// Reads the start of a recorded output and deletes it.
+async fn take_output(incus: &Incus, url: &Value) -> incus::Result<String> {
+    let Some(path) = text(url).strip_prefix("/1.0") else { return Ok(String::new()) };
+    let mut response =
+        incus.request(Method::GET, path).timeout(EXEC_TIMEOUT).send().await?.error_for_status()?;
+    let mut bytes = Vec::new();
+    while bytes.len() < OUTPUT_BYTES_MAX
+        && let Some(chunk) = response.chunk().await?
+    {
+        bytes.extend(chunk);
+    }
+    bytes.truncate(OUTPUT_BYTES_MAX);
+    incus.delete(path).await?;
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct FlowQuery {
+    /// The source: an environment, a machine or an external system.
+    from: String,
+    /// The destination.
+    to: String,
+    /// The destination port.
+    port: u16,
+    /// `tcp`, the default, or `udp`.
+    #[serde(default)]
+    #[param(inline)]
+    protocol: Protocol,
+}
+
+/// Explains whether a connection is allowed. The caller must be able to read both ends.
+#[utoipa::path(get, path = "/v1/flows/check", tag = "cloud", params(FlowQuery), responses((status = 200, body = FlowVerdict)))]
+async fn check_flow(
+    State(app): State<App>,
+    Extension(visibility): Extension<Visibility>,
+    Query(query): Query<FlowQuery>,
+) -> ApiResult<axum::Json<FlowVerdict>> {
+    let FlowQuery { from, to, port, protocol } = &query;
+    if let Some(name) = [from, to].into_iter().find(|name| !visibility.includes(name)) {
+        return Err(ApiError::new(Code::Forbidden, format!("{name} is outside your scopes")));
+    }
+    let verdict = flow::check(&inventory(&app).await?, from, to, *protocol, *port);
+    verdict.map(axum::Json).map_err(|detail| ApiError::new(Code::NotFound, detail))
+}
+
+/// Returns the client certificate, in PEM, that a pool's Incus must trust.
+#[utoipa::path(get, path = "/v1/engine-certificate", tag = "cloud", responses((status = 200, body = String)))]
+async fn engine_certificate(State(app): State<App>) -> String {
+    app.extension::<Engines>().identity.certificate().to_owned()
+}

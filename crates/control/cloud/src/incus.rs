@@ -1,0 +1,192 @@
+//! A client for the parts of the Incus REST API that pools use.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use dujiang_api::Code;
+use dujiang_api::error::chain;
+use dujiang_apiserver::App;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_iaas::kinds::{IncusSpec, PoolSpec};
+use dujiang_pki::EngineIdentity;
+use dujiang_service::lock;
+use reqwest::{Method, RequestBuilder, Response};
+use serde_json::Value;
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+/// Timeout of one request. Longer work is a background operation in Incus.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+const WAIT_S: u64 = 5;
+
+/// Why a call failed.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum Error {
+    /// Nothing is known about the engine's state.
+    #[error("the engine is unreachable: {0}")]
+    Unreachable(String),
+    /// The engine responded with an error, or its state conflicts with the platform's.
+    #[error("{message}")]
+    Failed { code: u64, message: String },
+}
+
+impl Error {
+    pub(crate) fn failed(message: impl Into<String>) -> Self {
+        Self::Failed { code: 500, message: message.into() }
+    }
+
+    fn is_not_found(&self) -> bool {
+        matches!(self, Self::Failed { code: 404, .. })
+    }
+}
+
+impl From<reqwest::Error> for Error {
+    fn from(error: reqwest::Error) -> Self {
+        Self::Unreachable(chain(&error.without_url()))
+    }
+}
+
+impl From<Error> for ApiError {
+    fn from(error: Error) -> Self {
+        Self::new(Code::EngineFailed, error.to_string())
+    }
+}
+
+pub(crate) type Result<T> = std::result::Result<T, Error>;
+
+/// The HTTP clients of all engines, by certificate fingerprint.
+#[derive(Debug, Clone)]
+pub(crate) struct Engines {
+    pub(crate) identity: EngineIdentity,
+    clients: Arc<Mutex<BTreeMap<String, reqwest::Client>>>,
+}
+
+impl Engines {
+    pub(crate) fn new(identity: EngineIdentity) -> Self {
+        Self { identity, clients: Arc::default() }
+    }
+}
+
+/// The connection to one Incus server or cluster.
+#[derive(Debug, Clone)]
+pub(crate) struct Incus {
+    http: reqwest::Client,
+    pub(crate) spec: IncusSpec,
+}
+
+impl Incus {
+    pub(crate) fn connect(app: &App, spec: &IncusSpec) -> Result<Self> {
+        let engines = app.extension::<Engines>();
+        let mut clients = lock(&engines.clients);
+        if !clients.contains_key(&spec.fingerprint) {
+            let builder = engines
+                .identity
+                .http_client(&spec.fingerprint)
+                .map_err(|error| Error::failed(chain(&error)))?;
+            clients.insert(spec.fingerprint.clone(), builder.connect_timeout(CONNECT_TIMEOUT).build()?);
+        }
+        Ok(Self { http: clients[&spec.fingerprint].clone(), spec: spec.clone() })
+    }
+
+    pub(crate) async fn of_pool(app: &App, pool: &str) -> ApiResult<Self> {
+        Ok(Self::connect(app, &app.require::<PoolSpec>(pool).await?.spec.incus)?)
+    }
+
+    /// The path of the custom volumes.
+    pub(crate) fn volumes(&self) -> String {
+        format!("/storage-pools/{}/volumes/custom", self.spec.storage_pool)
+    }
+
+    /// Starts a request without a timeout. `path` is below `/1.0`.
+    pub(crate) fn request(&self, method: Method, path: &str) -> RequestBuilder {
+        self.http.request(method, format!("{}/1.0{path}", self.spec.url.trim_end_matches('/')))
+    }
+
+    /// Reads an object.
+    pub(crate) async fn get(&self, path: &str) -> Result<Value> {
+        let response = self.request(Method::GET, path).timeout(REQUEST_TIMEOUT).send().await?;
+        Ok(envelope(response).await?["metadata"].take())
+    }
+
+    /// Reads an object; `None` only if the engine states that it does not exist.
+    pub(crate) async fn find(&self, path: &str) -> Result<Option<Value>> {
+        match self.get(path).await {
+            Err(error) if error.is_not_found() => Ok(None),
+            result => result.map(Some),
+        }
+    }
+
+    /// Sends a change. Returns the ID of its background operation, unless it is already complete.
+    pub(crate) async fn start(&self, method: Method, path: &str, body: &Value) -> Result<Option<String>> {
+        operation_id(self.request(method, path).json(body).timeout(REQUEST_TIMEOUT).send().await?).await
+    }
+
+    /// Waits a few seconds for an operation. Returns it if it has finished, successfully or not.
+    pub(crate) async fn poll(&self, id: &str) -> Result<Option<Value>> {
+        // Incus reports a timeout and a failed operation in the same way.
+        let operation = match self.get(&format!("/operations/{id}/wait?timeout={WAIT_S}")).await {
+            Err(Error::Failed { .. }) => self.get(&format!("/operations/{id}")).await?,
+            result => result?,
+        };
+        Ok((operation["status_code"].as_u64() >= Some(200)).then_some(operation))
+    }
+
+    /// Waits until an operation has finished, and returns its result.
+    pub(crate) async fn wait(&self, id: Option<String>) -> Result<Value> {
+        let Some(id) = id else { return Ok(Value::Null) };
+        loop {
+            if let Some(operation) = self.poll(&id).await? {
+                return outcome(operation);
+            }
+        }
+    }
+
+    /// Makes a change and waits for it.
+    pub(crate) async fn run(&self, method: Method, path: &str, body: &Value) -> Result<Value> {
+        self.wait(self.start(method, path, body).await?).await
+    }
+
+    /// Deletes an object if it exists.
+    pub(crate) async fn delete(&self, path: &str) -> Result<()> {
+        match self.start(Method::DELETE, path, &Value::Null).await {
+            Err(error) if error.is_not_found() => Ok(()),
+            id => self.wait(id?).await.map(drop),
+        }
+    }
+}
+
+/// The result of a finished operation.
+pub(crate) fn outcome(mut operation: Value) -> Result<Value> {
+    match operation["status_code"].as_u64() {
+        Some(200) => Ok(operation["metadata"].take()),
+        _ => Err(Error::failed(text(&operation["err"]))),
+    }
+}
+
+/// The ID of the background operation that a response announces.
+pub(crate) async fn operation_id(response: Response) -> Result<Option<String>> {
+    let body = envelope(response).await?;
+    Ok(body["metadata"]["id"].as_str().filter(|_| body["type"] == "async").map(str::to_owned))
+}
+
+async fn envelope(response: Response) -> Result<Value> {
+    let body: Value = response.json().await?;
+    match body["type"].as_str() {
+        Some("sync" | "async") => Ok(body),
+        Some("error") => Err(Error::Failed {
+            code: body["error_code"].as_u64().unwrap_or(500),
+            message: text(&body["error"]).to_owned(),
+        }),
+        _ => Err(Error::Unreachable("the response is not from Incus".to_owned())),
+    }
+}
+
+/// A string field; empty if it is absent.
+pub(crate) fn text(value: &Value) -> &str {
+    value.as_str().unwrap_or_default()
+}
+
+/// The query string that directs a request to a cluster member.
+pub(crate) fn target(member: Option<&str>) -> String {
+    member.map(|member| format!("?target={member}")).unwrap_or_default()
+}

@@ -1,0 +1,25 @@
+//! The IaaS service of the control plane: admits cloud resources and provisions them on Incus.
+//!
+//! Decisions come from the pure model in `dujiang-iaas`; this crate connects it to the API server and the engines.
+
+mod admission;
+mod controller;
+mod handlers;
+mod incus;
+mod reconcile;
+mod upload;
+mod workflows;
+
+use dujiang_apiserver::Extensions;
+use dujiang_pki::EngineIdentity;
+
+/// Adds the service to an API server. `identity` authenticates it to Incus.
+pub fn register(extensions: &mut Extensions, identity: EngineIdentity) {
+    dujiang_iaas::kinds::register(&mut extensions.kinds);
+    extensions.admission.push(Box::new(admission::CloudAdmission));
+    workflows::register(&mut extensions.workflows);
+    handlers::routes(&mut extensions.routes);
+    upload::routes(&mut extensions.routes);
+    extensions.state(incus::Engines::new(identity));
+    extensions.controller("cloud controller", controller::run);
+}

@@ -1,0 +1,190 @@
+//! What all reconcilers share: access to engines, ownership checks, and status updates.
+
+use std::sync::Arc;
+
+use dujiang_api::{Code, ConditionStatus, Kind, Object, ObjectMeta};
+use dujiang_apiserver::App;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_iaas::kinds::{ProvisionState, ProvisionStatus, set_ready};
+use dujiang_iaas::{Allocation, Inventory};
+use dujiang_store::Txn;
+use jiff::Timestamp;
+use serde_json::Value;
+
+use crate::incus::{self, Error, Incus};
+
+/// The key of an engine object's configuration that holds the UID of its resource.
+pub(super) const UID_KEY: &str = "user.dujiang.uid";
+
+/// The result of a reconciliation, which decides when the next one runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Outcome {
+    Settled,
+    Waiting,
+    Failed,
+}
+
+/// What a reconciler has achieved.
+pub(super) enum Progress {
+    /// The engine matches the spec.
+    Ready(ProvisionState),
+    /// Another object must change first.
+    Waiting(ProvisionState, String),
+    /// The engine object does not exist any more, so the record can go.
+    Purged,
+}
+
+/// The environment of one reconciliation.
+pub(super) struct Context {
+    pub(super) app: App,
+    pub(super) inventory: Arc<Inventory>,
+}
+
+impl Context {
+    pub(super) fn engine(&self, pool: &str) -> incus::Result<Incus> {
+        let found = self
+            .inventory
+            .pools
+            .get(pool)
+            .ok_or_else(|| Error::failed(format!("pool {pool} does not exist")))?;
+        Incus::connect(&self.app, &found.spec.incus)
+    }
+
+    pub(super) fn is_clustered(&self, pool: &str) -> bool {
+        self.inventory.pools.get(pool).is_some_and(|pool| pool.status.clustered)
+    }
+
+    /// The member that holds an engine object.
+    pub(super) fn location(&self, pool: &str, object: &Value) -> Option<String> {
+        if self.is_clustered(pool) {
+            return object["location"].as_str().map(str::to_owned);
+        }
+        self.inventory.pools.get(pool)?.status.members.keys().next().cloned()
+    }
+
+    /// Whether a deleted resource's retention period has ended.
+    pub(super) fn is_expired(&self, metadata: &ObjectMeta) -> bool {
+        self.inventory.purge_at(metadata).is_some_and(|at| at <= Timestamp::now())
+    }
+
+    /// Whether a resource must be removed now. One that was never created has nothing to retain.
+    pub(super) fn is_purgeable(&self, metadata: &ObjectMeta, status: &ProvisionStatus) -> bool {
+        self.is_expired(metadata) || metadata.deleted_at.is_some() && status.provisioned.is_none()
+    }
+
+    /// Applies `change` to the stored version of `object`, unless it changes nothing.
+    pub(super) async fn update<K: Kind + Clone + PartialEq>(
+        &self,
+        object: &Object<K>,
+        change: impl Fn(&mut Object<K>),
+    ) -> ApiResult<()>
+    where
+        K::Status: Clone + PartialEq,
+    {
+        let mut current = object.clone();
+        loop {
+            let mut new = current.clone();
+            change(&mut new);
+            if new == current {
+                return Ok(());
+            }
+            match self.app.save(new).await {
+                Err(error) if error.0.code == Code::RevisionConflict => {}
+                result => return result.map(drop),
+            }
+            match self.app.resources.get::<K>(object.name()).await? {
+                Some(stored) if stored.metadata.uid == object.metadata.uid => current = stored,
+                _ => return Ok(()),
+            }
+        }
+    }
+
+    /// Removes a record that is unchanged since it was read.
+    pub(super) async fn remove<K: Kind>(&self, object: &Object<K>) -> ApiResult<Outcome> {
+        let txn = Txn::new().check(object.key(), object.metadata.revision).delete(object.key());
+        match self.app.commit(txn).await {
+            Ok(_) => tracing::info!(kind = K::PLURAL, name = object.name(), "purged"),
+            Err(error) if error.0.code == Code::RevisionConflict => return Ok(Outcome::Waiting),
+            Err(error) => return Err(error),
+        }
+        Ok(Outcome::Settled)
+    }
+
+    /// Stores a reconciler's result and the status that it `observed`. After an error, that is still the last observation.
+    pub(super) async fn record<K>(
+        &self,
+        object: &Object<K>,
+        observed: ProvisionStatus,
+        result: incus::Result<Progress>,
+    ) -> ApiResult<Outcome>
+    where
+        K: Kind<Status = ProvisionStatus> + Clone + PartialEq,
+    {
+        let purge_at = self.inventory.purge_at(&object.metadata);
+        let (state, ready, reason, outcome) = match (result, purge_at) {
+            (Ok(Progress::Purged), _) => return self.remove(object).await,
+            (Ok(Progress::Ready(_)), Some(at)) => (
+                ProvisionState::Deleted,
+                ConditionStatus::False,
+                format!("restorable until {at:.0}"),
+                Outcome::Settled,
+            ),
+            (Ok(Progress::Ready(state)), None) => {
+                (state, ConditionStatus::True, "the engine matches the spec".to_owned(), Outcome::Settled)
+            }
+            (Ok(Progress::Waiting(state, reason)), _) => {
+                (state, ConditionStatus::False, reason, Outcome::Waiting)
+            }
+            (Err(error @ Error::Unreachable(_)), _) => {
+                (ProvisionState::Unknown, ConditionStatus::Unknown, error.to_string(), Outcome::Failed)
+            }
+            (Err(error), _) => {
+                (ProvisionState::Failed, ConditionStatus::False, error.to_string(), Outcome::Failed)
+            }
+        };
+        let change = |stored: &mut Object<K>| {
+            let (status, now) = (&mut stored.status, Timestamp::now());
+            if status.provisioned != observed.provisioned {
+                (status.provisioned, status.provisioned_at) = (observed.provisioned, Some(now));
+            }
+            (status.state, status.member, status.acl) =
+                (state, observed.member.clone(), observed.acl.clone());
+            // A newer spec has not been applied yet.
+            if stored.metadata.generation == object.metadata.generation {
+                set_ready(&mut status.conditions, ready, &reason, now);
+            }
+        };
+        self.update(object, change).await.map(|()| outcome)
+    }
+}
+
+/// Reads a resource's engine object. One with the same name and another UID is never touched.
+pub(super) async fn find_owned(
+    incus: &Incus,
+    path: &str,
+    metadata: &ObjectMeta,
+) -> incus::Result<Option<Value>> {
+    match incus.find(path).await? {
+        Some(object) if object["config"][UID_KEY] != *metadata.uid => Err(Error::failed(format!(
+            "the engine has another object named {}; remove it there",
+            metadata.name
+        ))),
+        found => Ok(found),
+    }
+}
+
+/// Fails if an object that was created has disappeared. An empty replacement would hide the loss of its data.
+pub(super) fn require_new(status: &mut ProvisionStatus) -> incus::Result<()> {
+    if status.provisioned.is_none() {
+        return Ok(());
+    }
+    status.provisioned = Some(Allocation::default());
+    Err(Error::failed(
+        "it was removed from the engine and is not billed any more; recover it there, or delete it",
+    ))
+}
+
+/// Parses a size that this controller wrote, such as `2GiB`.
+pub(super) fn size(value: &Value, unit: &str) -> u64 {
+    incus::text(value).trim_end_matches(unit).parse().unwrap_or_default()
+}

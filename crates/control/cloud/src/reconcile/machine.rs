@@ -1,0 +1,181 @@
+//! Provisions a machine as an Incus instance, and keeps its size, mounts and power state equal to its spec.
+
+use std::collections::BTreeMap;
+
+use dujiang_api::Object;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_iaas::kinds::{
+    MachineSpec, MachineType, MemberState, Power, ProvisionState, ProvisionStatus, network_of,
+};
+use dujiang_iaas::{Allocation, Inventory};
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use super::context::{Context, Outcome, Progress, UID_KEY, find_owned, require_new, size};
+use super::network::bridge_name;
+use crate::incus::{self, Error, Incus, target};
+
+/// Time for a clean shutdown before the machine is killed.
+const SHUTDOWN_TIMEOUT_S: u64 = 30;
+/// Protects the host from a fork bomb in a container.
+const PROCESSES_MAX: &str = "8192";
+
+/// The mount points of the attached volumes that exist on the machine's member, by volume.
+pub(super) fn mounts(inventory: &Inventory, machine: &Object<MachineSpec>) -> BTreeMap<String, String> {
+    let volumes = inventory.attached_volumes(machine.name());
+    let local =
+        volumes.filter(|it| it.status.provisioned.is_some() && it.status.member == machine.status.member);
+    local
+        .filter_map(|volume| Some((volume.name().to_owned(), volume.spec.attachment.as_ref()?.path.clone())))
+        .collect()
+}
+
+pub(super) async fn reconcile(ctx: &Context, machine: &Object<MachineSpec>) -> ApiResult<Outcome> {
+    let mut status = machine.status.clone();
+    let result = converge(ctx, machine, &mut status).await;
+    ctx.record(machine, status, result).await
+}
+
+async fn converge(
+    ctx: &Context,
+    machine: &Object<MachineSpec>,
+    status: &mut ProvisionStatus,
+) -> incus::Result<Progress> {
+    let (incus, path) = (ctx.engine(&status.pool)?, format!("/instances/{}", machine.name()));
+    let found = find_owned(&incus, &path, &machine.metadata).await?;
+    if ctx.is_purgeable(&machine.metadata, status) {
+        if found.as_ref().is_some_and(|instance| instance["status"] != "Stopped") {
+            set_state(&incus, &path, "stop", true).await?;
+        }
+        incus.delete(&path).await?;
+        delete_imported_image(&incus, status).await?;
+        return Ok(Progress::Purged);
+    }
+    let is_live = ctx.inventory.is_live(&machine.metadata);
+    let network = ctx
+        .inventory
+        .networks
+        .get(&network_of(machine))
+        .filter(|network| network.status.provisioned.is_some());
+    let waiting = |reason: &str| Ok(Progress::Waiting(ProvisionState::Pending, reason.to_owned()));
+    let Some(network) = network else { return waiting("waiting for its network") };
+    let (config, devices) = desired(ctx, &incus, machine, &bridge_name(&network.metadata));
+    let mut instance = if let Some(instance) = found {
+        instance
+    } else {
+        require_new(status)?;
+        let image = machine
+            .spec
+            .image
+            .as_ref()
+            .and_then(|name| ctx.inventory.images.get(name)?.status.pools.get(&status.pool));
+        let Some(fingerprint) = image.or(status.imported_image.as_ref()).filter(|_| is_live) else {
+            return waiting("waiting for its image; upload a disk with `dujiang machine import`");
+        };
+        let member = status.member.as_deref().filter(|_| ctx.is_clustered(&status.pool));
+        let body = json!({"name": machine.name(), "type": machine.spec.kind, "profiles": [], "config": config, "devices": devices,
+            "source": {"type": "image", "fingerprint": fingerprint}});
+        incus.run(Method::POST, &format!("/instances{}", target(member)), &body).await?;
+        incus.get(&path).await?
+    };
+    if status.provisioned.is_none() {
+        delete_imported_image(&incus, status).await?;
+    }
+    // An instance of an offline member has this status. Whether it still runs is unknown.
+    if instance["status"] == "Error" {
+        return Err(Error::Unreachable(format!("its host {} does not respond", instance["location"])));
+    }
+    observe(ctx, &instance, status);
+    let differs =
+        config.as_object().into_iter().flatten().any(|(key, value)| instance["config"][key] != *value);
+    if is_live && (differs || instance["devices"] != devices) {
+        for (key, value) in config.as_object().into_iter().flatten() {
+            instance["config"][key] = value.clone();
+        }
+        instance["devices"] = devices;
+        incus.run(Method::PUT, &path, &instance).await?;
+        observe(ctx, &instance, status);
+    }
+    let should_run = is_live && machine.spec.power == Power::Running;
+    if should_run != (instance["status"] == "Running") {
+        let member = status
+            .member
+            .as_ref()
+            .and_then(|member| ctx.inventory.pools.get(&status.pool)?.status.members.get(member));
+        if should_run && member.is_some_and(|state| *state != MemberState::Online) {
+            return Ok(Progress::Waiting(ProvisionState::Stopped, "its host is drained".to_owned()));
+        }
+        if should_run {
+            set_state(&incus, &path, "start", false).await?;
+        } else if set_state(&incus, &path, "stop", false).await.is_err() {
+            set_state(&incus, &path, "stop", true).await?;
+        }
+        instance = incus.get(&path).await?;
+        observe(ctx, &instance, status);
+    }
+    match (should_run, instance["status"] == "Running") {
+        (true, true) => Ok(Progress::Ready(ProvisionState::Running)),
+        (false, false) => Ok(Progress::Ready(ProvisionState::Stopped)),
+        _ => Err(Error::failed(format!("the instance is {}; check its init program", instance["status"]))),
+    }
+}
+
+/// Records the member and what the instance is billed for.
+fn observe(ctx: &Context, instance: &Value, status: &mut ProvisionStatus) {
+    let mut provisioned =
+        Allocation { machines: 1, ..Allocation::storage(size(&instance["devices"]["root"]["size"], "GiB")) };
+    if instance["status"] == "Running" {
+        provisioned.cpu = size(&instance["config"]["limits.cpu"], "");
+        provisioned.memory_mib = size(&instance["config"]["limits.memory"], "MiB");
+    }
+    (status.provisioned, status.member) = (Some(provisioned), ctx.location(&status.pool, instance));
+}
+
+/// The configuration keys that the platform owns, and all devices.
+fn desired(ctx: &Context, incus: &Incus, machine: &Object<MachineSpec>, bridge: &str) -> (Value, Value) {
+    let (MachineSpec { kind, ssh_keys, user_data, anti_affinity, .. }, size) =
+        (&machine.spec, machine.status.requested);
+    let (pool, mounts) = (&incus.spec.storage_pool, mounts(&ctx.inventory, machine));
+    // Evacuation would leave a local volume behind, or could break an anti-affinity group.
+    let is_pinned =
+        anti_affinity.is_some() || ctx.inventory.attached_volumes(machine.name()).next().is_some();
+    let mut config = json!({
+        UID_KEY: machine.metadata.uid,
+        "limits.cpu": size.cpu.to_string(),
+        "limits.memory": format!("{}MiB", size.memory_mib),
+        "cluster.evacuate": if is_pinned { "stop" } else { "migrate" },
+    });
+    if *kind == MachineType::Container {
+        (config["limits.processes"], config["security.idmap.isolated"]) =
+            (json!(PROCESSES_MAX), json!("true"));
+    }
+    if !user_data.is_empty() {
+        config["cloud-init.user-data"] = json!(user_data);
+    }
+    if !ssh_keys.is_empty() {
+        // JSON is valid YAML, and needs no further quoting.
+        config["cloud-init.vendor-data"] =
+            json!(format!("#cloud-config\n{}\n", json!({"ssh_authorized_keys": ssh_keys})));
+    }
+    let mut devices = json!({
+        "root": {"type": "disk", "path": "/", "pool": pool, "size": format!("{}GiB", size.storage_gib)},
+        "eth0": {"type": "nic", "name": "eth0", "network": bridge, "ipv4.address": machine.status.address,
+            "security.ipv4_filtering": "true", "security.ipv6_filtering": "true"},
+    });
+    for (volume, path) in mounts {
+        devices[&volume] = json!({"type": "disk", "pool": pool, "source": volume, "path": path});
+    }
+    (config, devices)
+}
+
+async fn set_state(incus: &Incus, path: &str, action: &str, force: bool) -> incus::Result<()> {
+    let body = json!({"action": action, "force": force, "timeout": SHUTDOWN_TIMEOUT_S});
+    incus.run(Method::PUT, &format!("{path}/state"), &body).await.map(drop)
+}
+
+async fn delete_imported_image(incus: &Incus, status: &ProvisionStatus) -> incus::Result<()> {
+    match &status.imported_image {
+        Some(fingerprint) => incus.delete(&format!("/images/{fingerprint}")).await,
+        None => Ok(()),
+    }
+}

@@ -1,0 +1,54 @@
+//! Publishes the quota usage of tenants, projects and environments, and expires and removes environments.
+
+use dujiang_api::{Kind, Object};
+use dujiang_apiserver::error::ApiResult;
+use dujiang_iaas::Inventory;
+use dujiang_iaas::inventory::within;
+use dujiang_iaas::kinds::{EnvironmentSpec, ScopeStatus};
+use jiff::Timestamp;
+
+use super::context::{Context, Outcome};
+
+pub(super) async fn update_usage<K>(ctx: &Context, scope: &Object<K>) -> ApiResult<Outcome>
+where
+    K: Kind<Status = ScopeStatus> + Clone + PartialEq,
+{
+    let used = ctx.inventory.used(scope.name());
+    ctx.update(scope, |stored| stored.status.used = used).await.map(|()| Outcome::Settled)
+}
+
+pub(super) async fn reconcile_environment(
+    ctx: &Context,
+    environment: &Object<EnvironmentSpec>,
+) -> ApiResult<Outcome> {
+    let (name, now) = (environment.name(), Timestamp::now());
+    let expire = |stored: &mut Object<EnvironmentSpec>| {
+        if stored.spec.expires_at.is_some_and(|expiry| expiry <= now) {
+            stored.metadata.deleted_at.get_or_insert(now);
+        }
+    };
+    ctx.update(environment, expire).await?;
+    update_usage(ctx, environment).await?;
+    if environment.metadata.deleted_at.is_none() {
+        return Ok(Outcome::Settled);
+    }
+    // The lock orders this after a creation that was admitted just before the environment expired.
+    if ctx.inventory.contents(name).is_empty() {
+        let _lock = ctx.app.write_lock.lock().await;
+        let stored = ctx.app.documents(Inventory::KINDS, Some(dujiang_api::tenancy::tenant(name))).await?;
+        if Inventory::of(&stored).contents(name).is_empty() {
+            return ctx.remove(environment).await;
+        }
+    }
+    if !ctx.is_expired(&environment.metadata) {
+        return Ok(Outcome::Settled);
+    }
+    // The other kinds have engine objects, and their reconcilers remove them.
+    for rule in within(&ctx.inventory.flow_rules, name).cloned().collect::<Vec<_>>() {
+        ctx.remove(&rule).await?;
+    }
+    for system in within(&ctx.inventory.external_systems, name).cloned().collect::<Vec<_>>() {
+        ctx.remove(&system).await?;
+    }
+    Ok(Outcome::Waiting)
+}

@@ -1,0 +1,106 @@
+//! Provisions volumes and snapshots. A machine's reconciler mounts the volumes.
+
+use dujiang_api::Object;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_iaas::Allocation;
+use dujiang_iaas::kinds::{ProvisionState, ProvisionStatus, SnapshotSpec, VolumeSpec};
+use reqwest::Method;
+use serde_json::json;
+
+use super::context::{Context, Outcome, Progress, UID_KEY, find_owned, require_new};
+use crate::incus::{self, Incus, target, text};
+
+pub(super) async fn reconcile_volume(ctx: &Context, volume: &Object<VolumeSpec>) -> ApiResult<Outcome> {
+    let mut status = volume.status.clone();
+    let result = converge_volume(ctx, volume, &mut status).await;
+    ctx.record(volume, status, result).await
+}
+
+async fn converge_volume(
+    ctx: &Context,
+    volume: &Object<VolumeSpec>,
+    status: &mut ProvisionStatus,
+) -> incus::Result<Progress> {
+    let incus = ctx.engine(&status.pool)?;
+    let (path, size) =
+        (format!("{}/{}", incus.volumes(), volume.name()), format!("{}GiB", volume.spec.size_gib));
+    let found = find_owned(&incus, &path, &volume.metadata).await?;
+    let waiting = |state, reason: &str| Ok(Progress::Waiting(state, reason.to_owned()));
+    if ctx.is_purgeable(&volume.metadata, status) {
+        if found.is_some_and(|actual| actual["used_by"].as_array().is_some_and(|users| !users.is_empty())) {
+            return waiting(ProvisionState::Deleted, "waiting until it is unmounted");
+        }
+        return incus.delete(&path).await.map(|()| Progress::Purged);
+    }
+    let machine = volume.spec.machine().filter(|_| volume.metadata.deleted_at.is_none());
+    let machine = machine.and_then(|name| ctx.inventory.machines.get(name));
+    let member = machine
+        .and_then(|machine| machine.status.member.as_deref())
+        .filter(|_| ctx.is_clustered(&status.pool));
+    let mut actual = if let Some(actual) = found {
+        actual
+    } else {
+        require_new(status)?;
+        // Without `security.shifted`, a snapshot is unreadable in a container with another ID map.
+        let config = json!({UID_KEY: volume.metadata.uid, "size": size, "security.shifted": "true"});
+        let body = json!({"name": volume.name(), "content_type": "filesystem", "config": config});
+        incus.run(Method::POST, &format!("{}{}", incus.volumes(), target(member)), &body).await?;
+        incus.get(&path).await?
+    };
+    if actual["config"]["size"] != size {
+        incus.run(Method::PATCH, &path, &json!({"config": {"size": size}})).await?;
+    }
+    status.provisioned = Some(Allocation::storage(volume.spec.size_gib));
+    let is_unused = actual["used_by"].as_array().is_none_or(Vec::is_empty);
+    let location = text(&actual["location"]).to_owned();
+    if is_unused && !location.is_empty() && member.is_some_and(|member| member != location) {
+        let body = json!({"name": volume.name(), "source": {"location": location}});
+        incus.run(Method::POST, &format!("{path}{}", target(member)), &body).await?;
+        actual = incus.get(&path).await?;
+    }
+    // A volume in remote storage has no location, and is local to every member.
+    status.member =
+        ctx.location(&status.pool, &actual).filter(|name| !name.is_empty()).or(member.map(str::to_owned));
+    let users = actual["used_by"].as_array().into_iter().flatten();
+    let users = users.filter_map(|user| text(user).split('?').next()?.strip_prefix("/1.0/instances/"));
+    if users.eq(machine.map(|machine| machine.name())) {
+        return Ok(Progress::Ready(ProvisionState::Available));
+    }
+    waiting(ProvisionState::Available, "waiting for the machine's mounts to change")
+}
+
+/// The engine's path of a snapshot's machine or volume.
+pub(crate) fn source_path(incus: &Incus, snapshot: &SnapshotSpec) -> String {
+    let collection = if snapshot.machine.is_some() { "/instances".to_owned() } else { incus.volumes() };
+    format!("{collection}/{}", snapshot.source().1)
+}
+
+/// The engine's name of a snapshot. Snapshots have no configuration of their own that could hold the UID.
+pub(crate) fn snapshot_name(snapshot: &Object<SnapshotSpec>) -> &str {
+    &snapshot.metadata.uid
+}
+
+pub(super) async fn reconcile_snapshot(ctx: &Context, snapshot: &Object<SnapshotSpec>) -> ApiResult<Outcome> {
+    let mut status = snapshot.status.clone();
+    let result = converge_snapshot(ctx, snapshot, &mut status).await;
+    ctx.record(snapshot, status, result).await
+}
+
+async fn converge_snapshot(
+    ctx: &Context,
+    snapshot: &Object<SnapshotSpec>,
+    status: &mut ProvisionStatus,
+) -> incus::Result<Progress> {
+    let (incus, name) = (ctx.engine(&status.pool)?, snapshot_name(snapshot));
+    let collection = format!("{}/snapshots", source_path(&incus, &snapshot.spec));
+    let path = format!("{collection}/{name}");
+    if ctx.is_purgeable(&snapshot.metadata, status) {
+        return incus.delete(&path).await.map(|()| Progress::Purged);
+    }
+    if incus.find(&path).await?.is_none() {
+        require_new(status)?;
+        incus.run(Method::POST, &collection, &json!({"name": name})).await?;
+    }
+    status.provisioned = Some(status.requested);
+    Ok(Progress::Ready(ProvisionState::Available))
+}

@@ -1,0 +1,261 @@
+//! The cloud's workflows: restoring a snapshot, cancelling a deletion, and draining a cluster member.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::operation::Operation;
+use dujiang_api::{Code, Kind as _};
+use dujiang_apiserver::approval_required;
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, Workflows};
+use dujiang_iaas::admission::undelete;
+use dujiang_iaas::kinds::{MemberState, PoolSpec, Power, ProvisionState, SnapshotSpec, is_ready};
+use dujiang_iaas::requests::{DrainMember, RestoreSnapshot, Undelete, UndrainMember};
+use dujiang_store::{Txn, resources};
+use dujiang_workflow::{Progress, Step};
+use jiff::Timestamp;
+use reqwest::Method;
+use serde_json::{Value, json};
+
+use crate::admission::inventory;
+use crate::incus::{self, Error, Incus};
+use crate::reconcile::{snapshot_name, source_path};
+
+const APPROVAL_TTL: Duration = Duration::from_secs(24 * 3600);
+/// Copying the disks of a whole host can take hours.
+const ENGINE_STEP: &[Step<()>] = &[Step::new((), "run").timeout_s(6 * 3600).point_of_no_return()];
+
+pub(crate) fn register(workflows: &mut Workflows) {
+    workflows.register::<RestoreWorkflow>();
+    workflows.register::<UndeleteWorkflow>();
+    workflows.register::<DrainWorkflow>();
+    workflows.register::<UndrainWorkflow>();
+}
+
+fn rejected(detail: String) -> ApiError {
+    ApiError::new(Code::Rejected, detail)
+}
+
+/// Starts a background operation of Incus, or polls the one that an earlier attempt started. An error of the engine fails
+/// the step, whereas an unreachable engine is retried.
+async fn drive(
+    incus: &Incus,
+    operation: &mut Operation,
+    method: Method,
+    path: &str,
+    body: Value,
+) -> ApiResult<Progress> {
+    let id = operation
+        .status
+        .result
+        .take()
+        .and_then(|result| result["engine_operation"].as_str().map(str::to_owned));
+    let pending = match id {
+        None => incus.start(method, path, &body).await,
+        Some(id) => match incus.poll(&id).await {
+            Ok(Some(finished)) => incus::outcome(finished).map(|_| None),
+            Ok(None) => Ok(Some(id)),
+            // Incus forgets a finished operation after a few seconds, so the next attempt starts over.
+            Err(Error::Failed { code: 404, .. }) => return Ok(Progress::Waiting),
+            Err(error) => Err(error),
+        },
+    };
+    match pending {
+        Ok(None) => Ok(Progress::Done),
+        Ok(Some(id)) => {
+            operation.status.result = Some(json!({"engine_operation": id}));
+            Ok(Progress::Waiting)
+        }
+        Err(Error::Failed { message, .. }) => Err(rejected(message)),
+        Err(unreachable) => Err(unreachable.into()),
+    }
+}
+
+struct RestoreWorkflow;
+
+#[async_trait]
+impl Workflow for RestoreWorkflow {
+    type Params = RestoreSnapshot;
+    type Step = ();
+
+    const STEPS: &'static [Step<()>] = ENGINE_STEP;
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::WorkloadsRestore);
+    const EVIDENCE: bool = false;
+
+    async fn admit(
+        ctx: &mut Context,
+        caller: &Caller,
+        RestoreSnapshot { snapshot: name }: &RestoreSnapshot,
+    ) -> ApiResult<Admission> {
+        let (snapshot, inventory) =
+            (ctx.app.require::<SnapshotSpec>(name).await?, inventory(&ctx.app).await?);
+        if !inventory.is_live(&snapshot.metadata) || !is_ready(&snapshot.status.conditions) {
+            return Err(rejected(format!("{name} is not ready; see `dujiang describe snapshot {name}`")));
+        }
+        // Incus also restores a machine's old limits. The controller corrects them before it starts the machine, so a
+        // restore cannot exceed a quota.
+        let source = snapshot.spec.source().1;
+        let mounted_by = || inventory.volumes.get(source)?.spec.machine();
+        let machine = snapshot
+            .spec
+            .machine
+            .as_deref()
+            .or_else(mounted_by)
+            .and_then(|name| inventory.machines.get(name));
+        if let Some(machine) =
+            machine.filter(|it| it.spec.power != Power::Stopped || it.status.state != ProvisionState::Stopped)
+        {
+            return Err(rejected(format!(
+                "{0} must be stopped first: dujiang machine stop {0}",
+                machine.name()
+            )));
+        }
+        let works_alone = caller.is_administrator() && !approval_required(&ctx.app, &caller.name).await?;
+        let needs_approval = inventory.zone_of(name).is_none_or(|zone| zone.spec.approval) && !works_alone;
+        Ok(Admission::new(format!("revert {source} to {name}; later changes are lost"))
+            .approval(needs_approval.then_some(APPROVAL_TTL)))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &RestoreSnapshot,
+        (): (),
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let snapshot = ctx.app.require::<SnapshotSpec>(&params.snapshot).await?;
+        let incus = Incus::of_pool(&ctx.app, &snapshot.status.pool).await?;
+        let path = source_path(&incus, &snapshot.spec);
+        let progress =
+            drive(&incus, operation, Method::PUT, &path, json!({"restore": snapshot_name(&snapshot)}))
+                .await?;
+        if progress == Progress::Done && snapshot.spec.volume.is_some() {
+            // A restored volume has its old quota until the size is set to a different string.
+            let gib = incus::text(&incus.get(&path).await?["config"]["size"])
+                .strip_suffix("GiB")
+                .and_then(|gib| gib.parse::<u64>().ok());
+            if let Some(gib) = gib {
+                incus
+                    .run(Method::PATCH, &path, &json!({"config": {"size": format!("{}MiB", gib << 10)}}))
+                    .await?;
+            }
+        }
+        Ok(progress)
+    }
+}
+
+struct UndeleteWorkflow;
+
+#[async_trait]
+impl Workflow for UndeleteWorkflow {
+    type Params = Undelete;
+    type Step = ();
+
+    const STEPS: &'static [Step<()>] = &[Step::new((), "undelete")];
+    const EXECUTION: Execution = Execution::Inline;
+    const ACTION: Option<Action> = Some(Action::WorkloadsRestore);
+    const EVIDENCE: bool = false;
+
+    async fn admit(
+        ctx: &mut Context,
+        _: &Caller,
+        Undelete { kind, object }: &Undelete,
+    ) -> ApiResult<Admission> {
+        undelete(&inventory(&ctx.app).await?, kind, object, Timestamp::now()).map_err(ApiError)?;
+        Ok(Admission::new(format!("cancel the deletion of {kind}/{object}")))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        Undelete { kind, object }: &Undelete,
+        (): (),
+        _: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let document =
+            undelete(&inventory(&ctx.app).await?, kind, object, Timestamp::now()).map_err(ApiError)?;
+        let key = format!("{kind}/{object}");
+        ctx.txn = Txn::new().check(&*key, document.metadata.revision).put(key, resources::encode(&document)?);
+        Ok(Progress::Done)
+    }
+}
+
+/// Checks that the member exists, and that no other drain or undrain of the cluster is in progress.
+async fn admit_member_change(ctx: &Context, name: &str, member: &str, drains: bool) -> ApiResult<()> {
+    let pool = ctx.app.require::<PoolSpec>(name).await?;
+    let members = &pool.status.members;
+    if !pool.status.clustered || !members.contains_key(member) {
+        return Err(rejected(format!("{member} is not a cluster member of {name}; see `dujiang get pools`")));
+    }
+    if drains && !members.iter().any(|(other, state)| other != member && *state == MemberState::Online) {
+        return Err(rejected(format!("{name} has no other online member to take the machines")));
+    }
+    let pools = ctx.app.resources.list::<PoolSpec>().await?;
+    let is_same_cluster = |name: &str| {
+        pools.iter().any(|it| it.name() == name && it.spec.incus.fingerprint == pool.spec.incus.fingerprint)
+    };
+    match ctx
+        .active
+        .iter()
+        .find(|other| other.spec.target.kind == PoolSpec::PLURAL && is_same_cluster(&other.spec.target.name))
+    {
+        Some(other) => Err(rejected(format!("{} is in progress on this cluster; wait for it", other.name()))),
+        None => Ok(()),
+    }
+}
+
+async fn change_member(
+    ctx: &Context,
+    operation: &mut Operation,
+    pool: &str,
+    member: &str,
+    drains: bool,
+) -> ApiResult<Progress> {
+    let (incus, path) = (Incus::of_pool(&ctx.app, pool).await?, format!("/cluster/members/{member}"));
+    // Incus rejects a repeated request.
+    if operation.status.result.is_none() && (incus.get(&path).await?["status"] == "Evacuated") == drains {
+        let operations = incus.get("/operations?recursion=1").await?;
+        let is_change = |other: &Value| {
+            ["Evacuating cluster member", "Restoring cluster member"]
+                .contains(&incus::text(&other["description"]))
+        };
+        let is_busy = operations["running"].as_array().into_iter().flatten().any(is_change);
+        return Ok(if is_busy { Progress::Waiting } else { Progress::Done });
+    }
+    let body = json!({"action": if drains { "evacuate" } else { "restore" }});
+    drive(&incus, operation, Method::POST, &format!("{path}/state"), body).await
+}
+
+macro_rules! member_workflow {
+    ($name:ident, $params:ident, $drains:literal, $verb:literal) => {
+        struct $name;
+
+        #[async_trait]
+        impl Workflow for $name {
+            type Params = $params;
+            type Step = ();
+
+            const STEPS: &'static [Step<()>] = ENGINE_STEP;
+            const EXECUTION: Execution = Execution::Background;
+            const ACTION: Option<Action> = Some(Action::OperationsCreate);
+
+            async fn admit(ctx: &mut Context, _: &Caller, params: &$params) -> ApiResult<Admission> {
+                admit_member_change(ctx, &params.pool, &params.member, $drains).await?;
+                Ok(Admission::new(format!("{} {} of pool {}", $verb, params.member, params.pool)))
+            }
+
+            async fn run(
+                ctx: &mut Context,
+                params: &$params,
+                (): (),
+                operation: &mut Operation,
+            ) -> ApiResult<Progress> {
+                change_member(ctx, operation, &params.pool, &params.member, $drains).await
+            }
+        }
+    };
+}
+
+member_workflow!(DrainWorkflow, DrainMember, true, "drain");
+member_workflow!(UndrainWorkflow, UndrainMember, false, "undrain");

@@ -1,0 +1,33 @@
+# A pool for each zone of two-regions.yaml, all on this machine's Incus. See docs/guides/cloud.md.
+#
+#   make up MANIFEST=examples/cloud.yaml
+#
+# That command installs and starts Incus, and fills in its address and the `certificate_fingerprint` of `incus info`.
+# In production, each pool has its own Incus cluster.
+
+kind: Pool
+metadata: { name: dev-chengdu }
+spec:
+  zone: dev-test
+  data_center: chengdu-1
+  address_range: 10.201.0.0/16
+  share_percent: 50
+  incus: { url: "https://INCUS_ADDRESS", fingerprint: "INCUS_FINGERPRINT", storage_pool: dujiang }
+---
+kind: Pool
+metadata: { name: dmz-chengdu }
+spec:
+  zone: dmz
+  data_center: chengdu-2
+  address_range: 10.202.0.0/16
+  share_percent: 25
+  incus: { url: "https://INCUS_ADDRESS", fingerprint: "INCUS_FINGERPRINT", storage_pool: dujiang }
+---
+kind: Pool
+metadata: { name: internal-guiyang }
+spec:
+  zone: internal
+  data_center: guiyang-1
+  address_range: 10.203.0.0/16
+  share_percent: 25
+  incus: { url: "https://INCUS_ADDRESS", fingerprint: "INCUS_FINGERPRINT", storage_pool: dujiang }
