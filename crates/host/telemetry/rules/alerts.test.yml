@@ -361,6 +361,31 @@ tests:
               summary: "A host in a has 3% of its memory available"
               runbook_url: docs/runbooks/MemoryLow.md
 
+  - name: pool and budget
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_control_pool_ready{name="down"}', values: "0x10" }
+      - { series: 'dujiang_control_pool_ready{name="up"}', values: "1x10" }
+      - { series: 'dujiang_control_tenant_cost{name="over"}', values: "110x10" }
+      - { series: 'dujiang_control_tenant_budget{name="over"}', values: "100x10" }
+      - { series: 'dujiang_control_tenant_cost{name="under"}', values: "90x10" }
+      - { series: 'dujiang_control_tenant_budget{name="under"}', values: "100x10" }
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: PoolNotReady
+        exp_alerts:
+          - exp_labels: { severity: warning, name: down }
+            exp_annotations:
+              summary: "The engine of pool down is unreachable or unusable"
+              runbook_url: docs/runbooks/PoolNotReady.md
+      - eval_time: 5m
+        alertname: BudgetExceeded
+        exp_alerts:
+          - exp_labels: { severity: warning, name: over }
+            exp_annotations:
+              summary: "Tenant over has used 110% of its monthly budget"
+              runbook_url: docs/runbooks/BudgetExceeded.md
+
   - name: heartbeat without any series
     interval: 1m
     input_series: []

@@ -211,6 +211,23 @@ groups:
           summary: "A host in {{ $labels.dc }} has {{ $value | humanizePercentage }} of its memory available"
           runbook_url: docs/runbooks/MemoryLow.md
 
+  - name: cloud
+    rules:
+      - alert: PoolNotReady
+        expr: max by (name) (dujiang_control_pool_ready) == 0
+        for: 2m
+        labels: { severity: warning }
+        annotations:
+          summary: "The engine of pool {{ $labels.name }} is unreachable or unusable"
+          runbook_url: docs/runbooks/PoolNotReady.md
+      - alert: BudgetExceeded
+        expr: max by (name) (dujiang_control_tenant_cost) / max by (name) (dujiang_control_tenant_budget) > 1
+        for: 1m
+        labels: { severity: warning }
+        annotations:
+          summary: "Tenant {{ $labels.name }} has used {{ $value | humanizePercentage }} of its monthly budget"
+          runbook_url: docs/runbooks/BudgetExceeded.md
+
   - name: telemetry
     rules:
       # Dead man's switch: always fires, so that an external monitor can detect a failed alerting pipeline.

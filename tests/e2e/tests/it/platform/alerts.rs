@@ -7,7 +7,7 @@ use dujiang_bank_tools::workload::Mix;
 use dujiang_drill::processes::Kind;
 use dujiang_e2e::cluster::{Cluster, TIMEOUT, WITNESS};
 use nix::sys::signal::Signal;
-use serde_json::Value;
+use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::support::{RATE, dc, unit};
@@ -54,6 +54,25 @@ async fn wait_for_series(cluster: &Cluster, expression: &str) -> Labels {
 async fn rules_match_real_metrics_and_fire() {
     let cluster = Cluster::prepare_with_witness().unwrap().up_ha().await.unwrap();
     let load = cluster.load(RATE, Mix::default(), 61).await.unwrap();
+    // A pool without an engine and a tenant with a budget, for the cloud's metrics.
+    let incus = json!({"url": "https://127.0.0.1:1", "fingerprint": "0".repeat(64), "storage_pool": "none"});
+    let prices = json!({"cpu": "1", "memory": "1", "storage": "1", "instance": "1", "database": "1"});
+    for (plural, name, spec) in [
+        ("zones", "dmz", json!({"approval": false})),
+        (
+            "pools",
+            "dmz",
+            json!({"zone": "dmz", "data_center": dc(0), "address_range": "10.201.0.0/16", "incus": incus}),
+        ),
+        (
+            "pricelists",
+            "first",
+            json!({"effective_from": "2020-01-01T00:00:00Z", "currency": "CNY", "prices": prices}),
+        ),
+        ("tenants", "emei", json!({"budget": "1.00", "shares": {"bank": 100}})),
+    ] {
+        cluster.control().unwrap().dynamic(plural).put(name, &json!({"spec": spec}), None).await.unwrap();
+    }
     let fixtures = fixture_series();
     assert!(fixtures.len() > 50, "too few fixture series were parsed: {fixtures:?}");
     for (name, labels) in fixtures {

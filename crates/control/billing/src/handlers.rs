@@ -1,0 +1,164 @@
+//! HTTP handlers for cost reports, estimates and FOCUS exports.
+
+use std::collections::BTreeSet;
+
+use axum::Json;
+use axum::extract::{Extension, Query, State};
+use axum::http::header;
+use axum::response::IntoResponse;
+use dujiang_access::Action;
+use dujiang_api::ids::check_name;
+use dujiang_api::{Code, tenancy};
+use dujiang_apiserver::App;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::router::Routes;
+use dujiang_apiserver::visibility::Visibility;
+use dujiang_iaas::Allocation;
+use dujiang_iaas::billing::Month;
+use dujiang_iaas::billing::focus::Export;
+use dujiang_iaas::billing::metering::{Interval, UNALLOCATED};
+use dujiang_iaas::billing::rating::{CostReport, Estimate};
+use dujiang_iaas::kinds::{FlavorSpec, InvoiceSpec, TenantSpec};
+use jiff::Timestamp;
+use serde::Deserialize;
+use utoipa::IntoParams;
+use utoipa_axum::routes;
+
+use crate::usage;
+
+pub(crate) fn routes(routes: &mut Routes) {
+    routes.add_filtered(Action::BillingRead, routes!(costs));
+    routes.add_filtered(Action::BillingRead, routes!(export));
+    routes.add_filtered(Action::BillingRead, routes!(estimate));
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct UsageQuery {
+    /// A tenant, project or environment. The default is everything that the caller may read.
+    scope: Option<String>,
+    /// A month such as `2026-11`. The default is the current one.
+    month: Option<String>,
+}
+
+/// The selected usage.
+struct Selection {
+    month: Month,
+    /// The time up to which open intervals count.
+    now: i64,
+    intervals: Vec<Interval>,
+}
+
+impl UsageQuery {
+    async fn select(&self, app: &App, visibility: &Visibility) -> ApiResult<Selection> {
+        let now = usage::stored_time(app).await?.max(Timestamp::now().as_second());
+        let month = self.month.as_deref().map_or(Ok(Month::of(now)), str::parse);
+        let month = month.map_err(|error| ApiError::invalid(format!("month: {error}")))?;
+        let scopes = match (&self.scope, visibility) {
+            (Some(scope), _) if !visibility.includes(scope) => {
+                return Err(ApiError::new(Code::Forbidden, format!("{scope} is outside your scopes")));
+            }
+            (Some(scope), _) => {
+                check_name(scope).map_err(|error| ApiError::invalid(format!("scope: {error}")))?;
+                vec![scope.clone()]
+            }
+            (None, Visibility::Scopes(scopes)) => scopes.clone(),
+            (None, Visibility::All) => {
+                return Ok(Selection { month, now, intervals: usage::intervals(app, None).await? });
+            }
+        };
+        let (mut intervals, tenants) =
+            (Vec::new(), scopes.iter().map(|scope| tenancy::tenant(scope)).collect::<BTreeSet<_>>());
+        for tenant in tenants {
+            intervals.extend(usage::intervals(app, Some(tenant)).await?);
+        }
+        intervals.retain(|it| {
+            scopes.iter().any(|scope| *scope == it.payer || tenancy::is_within(&it.scope, scope))
+        });
+        Ok(Selection { month, now, intervals })
+    }
+}
+
+/// Returns the usage costs of a month so far. Invoices round them, and add corrections.
+#[utoipa::path(get, path = "/v1/billing/costs", tag = "billing", params(UsageQuery), responses((status = 200, body = CostReport)))]
+async fn costs(
+    State(app): State<App>,
+    Extension(visibility): Extension<Visibility>,
+    Query(query): Query<UsageQuery>,
+) -> ApiResult<Json<CostReport>> {
+    let (Selection { month, now, intervals }, tariff) =
+        (query.select(&app, &visibility).await?, usage::tariff(&app).await?);
+    let month = month.seconds();
+    usage::compute(move || Json(tariff.report(&intervals, &(month.start..now.clamp(month.start, month.end)))))
+        .await
+}
+
+/// Exports the charges of a month as CSV in FOCUS 1.2. It is empty if there are none.
+#[utoipa::path(get, path = "/v1/billing/export", tag = "billing", params(UsageQuery),
+    responses((status = 200, body = String, content_type = "text/csv")))]
+async fn export(
+    State(app): State<App>,
+    Extension(visibility): Extension<Visibility>,
+    Query(query): Query<UsageQuery>,
+) -> ApiResult<impl IntoResponse> {
+    let (Selection { month, now, mut intervals }, tariff) =
+        (query.select(&app, &visibility).await?, usage::tariff(&app).await?);
+    let (tenants, mut invoices) =
+        (app.resources.list::<TenantSpec>().await?, app.resources.list::<InvoiceSpec>().await?);
+    invoices.retain(|invoice| {
+        let tenant = tenancy::tenant(invoice.name());
+        invoice.spec.month == month.to_string()
+            && visibility.includes(tenant)
+            && query.scope.as_ref().is_none_or(|scope| scope == tenant)
+    });
+    let provider = app.trust.ca.platform().to_string();
+    let write = move || {
+        intervals.sort_by(|a, b| a.payer.cmp(&b.payer));
+        let invoiced = invoices.iter().map(|invoice| tenancy::tenant(invoice.name()));
+        let payers: BTreeSet<&str> =
+            intervals.iter().map(|interval| interval.payer.as_str()).chain(invoiced).collect();
+        let (mut csv, mut result) = (csv::Writer::from_writer(Vec::new()), Ok(()));
+        for tenant in payers.into_iter().filter(|payer| *payer != UNALLOCATED) {
+            let range = intervals.partition_point(|it| *it.payer < *tenant)
+                ..intervals.partition_point(|it| *it.payer <= *tenant);
+            let display = tenants.iter().find(|it| it.name() == tenant).map_or("", |it| &it.spec.display);
+            let invoice = invoices.iter().find(|invoice| tenancy::tenant(invoice.name()) == tenant);
+            Export { provider: &provider, tenant, display, month, invoice }.rows(
+                &tariff,
+                &intervals[range],
+                now,
+                |row| {
+                    result = std::mem::replace(&mut result, Ok(())).and(csv.serialize(row));
+                },
+            );
+        }
+        result.map_err(ApiError::internal)?;
+        csv.into_inner().map_err(ApiError::internal)
+    };
+    Ok(([(header::CONTENT_TYPE, "text/csv; charset=utf-8")], usage::compute(write).await??))
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct EstimateQuery {
+    /// The flavor of a running machine.
+    flavor: Option<String>,
+    /// Volumes and snapshots in GiB.
+    #[serde(default)]
+    storage_gib: u32,
+}
+
+/// Estimates the cost of a machine, of storage, or of both, at the prices in effect.
+#[utoipa::path(get, path = "/v1/billing/estimate", tag = "billing", params(EstimateQuery), responses((status = 200, body = Estimate)))]
+async fn estimate(State(app): State<App>, Query(query): Query<EstimateQuery>) -> ApiResult<Json<Estimate>> {
+    let mut allocation = Allocation::storage(query.storage_gib.into());
+    if let Some(flavor) = &query.flavor {
+        allocation = allocation + app.require::<FlavorSpec>(flavor).await?.spec.allocation();
+    }
+    let estimate = usage::tariff(&app).await?.estimate(allocation, Timestamp::now());
+    estimate
+        .map(Json)
+        .ok_or_else(|| ApiError::new(Code::NotFound, "no price list is in effect; create a PriceList"))
+}

@@ -1,0 +1,17 @@
+//! The billing service of the control plane: records usage, issues invoices and serves cost reports.
+//!
+//! The arithmetic is in `dujiang_iaas::billing`; this crate connects it to the store and the API server.
+
+mod controller;
+mod handlers;
+mod invoicing;
+mod usage;
+
+use dujiang_apiserver::Extensions;
+
+/// Adds the service to an API server that has the cloud's kinds.
+pub fn register(extensions: &mut Extensions) {
+    handlers::routes(&mut extensions.routes);
+    extensions.controller("metering", controller::run);
+    extensions.controller("invoicing", invoicing::run);
+}
