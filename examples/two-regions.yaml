@@ -100,6 +100,45 @@ units:
     durability: synchronous
     port: 5403
 
+# The cloud: three zones with their catalog, prices, and two credit unions that share the cost of the bank. Machines need
+# a pool; examples/cloud.yaml adds pools on a local Incus. See docs/guides/cloud.md.
+resources:
+  - { kind: Flavor, name: small, cpu: 1, memory_mib: 256, disk_gib: 1 }
+  - { kind: Flavor, name: medium, cpu: 2, memory_mib: 1024, disk_gib: 2 }
+  - { kind: Image, name: busybox, description: BusyBox with a web server on port 80 }
+  - { kind: Zone, name: dev-test, approval: false, flavors: [small, medium], images: [busybox], retention_hours: 1 }
+  - { kind: Zone, name: dmz, approval: true, flavors: [small], images: [busybox] }
+  - { kind: Zone, name: internal, approval: true, flavors: [small, medium], images: [busybox] }
+  - kind: Template
+    name: web
+    description: One small web server
+    quota: { machines: 3 }
+    machines:
+      web: { flavor: small, image: busybox }
+  - kind: PriceList
+    name: standard-2025
+    effective_from: "2025-01-01T00:00:00+08:00"
+    currency: CNY
+    prices: { cpu: "0.12", memory: "0.04", storage: "0.0007", instance: "0.35", database: "0.90" }  # per hour
+  - kind: Tenant
+    name: emei
+    display: 峨眉山农商银行
+    quota: { cpu: 8, memory_mib: 8192, storage_gib: 50, machines: 8 }
+    budget: "5000.00"
+    shares: { bank: 60 }  # percent
+  - kind: Tenant
+    name: qingshen
+    display: 青神农商银行
+    quota: { cpu: 4, memory_mib: 4096, storage_gib: 20, machines: 4 }
+    budget: "3000.00"
+    shares: { bank: 40 }
+  - { kind: Project, name: emei-loans, display: Loan origination }
+  - { kind: Project, name: qingshen-mobile, display: Mobile banking }
+  - { kind: Environment, name: emei-loans-dev, zone: dev-test }
+  - { kind: Environment, name: emei-loans-prod, zone: internal }
+  - { kind: Environment, name: qingshen-mobile-dev, zone: dev-test }
+  - { kind: Environment, name: qingshen-mobile-edge, zone: dmz }
+
 # A unit fails over automatically if that loses no data. With `failover: strict`, the default under `production: true`,
 # an operator must allow a second failover within ten minutes, or one to an overloaded host.
 

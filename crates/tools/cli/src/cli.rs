@@ -79,6 +79,17 @@ register! {
         Wait => wait,
         ApiResources => api_resources,
     }
+    "Cloud" {
+        Env => environment,
+        Machine => machine,
+        Volume => volume,
+        Snapshot => snapshot,
+        Undelete => undelete,
+        Flow => flow,
+        Billing => billing,
+        Pool => pool,
+        Image => image,
+    }
     "Operations" {
         Move => move_unit,
         Operation => operation,

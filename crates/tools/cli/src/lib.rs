@@ -3,11 +3,13 @@
 pub mod cli;
 pub mod commands;
 pub mod context;
+mod disk_image;
 pub mod format;
 pub mod login;
 pub mod operations;
 pub mod output;
 pub mod progress;
+mod provision;
 pub mod resources;
 pub mod table;
 pub mod token;

@@ -20,7 +20,7 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 pub(crate) struct StartOptions {
     /// Only check whether the request would be accepted
     #[arg(long)]
-    dry_run: bool,
+    pub(crate) dry_run: bool,
     /// Return as soon as the request is accepted
     #[arg(long)]
     no_wait: bool,

@@ -25,6 +25,16 @@ pub fn bytes(bytes: &[u8]) -> Result<(), Failure> {
     })
 }
 
+/// Copies the body of a response.
+pub async fn response(mut response: reqwest::Response) -> Result<(), Failure> {
+    while let Some(chunk) =
+        response.chunk().await.map_err(|e| Failure::because("cannot read the response", &e))?
+    {
+        bytes(&chunk)?;
+    }
+    Ok(())
+}
+
 /// Writes a line.
 pub fn line(text: impl Display) -> Result<(), Failure> {
     bytes(format!("{text}\n").as_bytes())

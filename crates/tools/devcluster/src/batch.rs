@@ -2,8 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use dujiang_api::{Document, ResourceSet, kinds};
+use dujiang_api::{Document, ResourceSet};
 use dujiang_client::Client;
+use dujiang_iaas::kinds;
 use jiff::Timestamp;
 use serde_json::Value;
 
@@ -21,7 +22,11 @@ pub async fn validate_batch(client: &Client, documents: &[Value]) -> Result<Vec<
     }
     let mut live = Vec::new();
     for plural in plurals {
-        live.extend(client.dynamic(plural).list(None).await?);
+        match client.dynamic(plural).list(None).await {
+            // The server still validates each write, with the resources that the caller cannot read.
+            Err(error) if error.status() == Some(403) => return Ok(vec![None; documents.len()]),
+            items => live.extend(items?),
+        }
     }
     let live: Result<ResourceSet, _> = live.into_iter().map(serde_json::from_value::<Document>).collect();
     let mut resources = live.map_err(|e| Failure::because("cannot decode the live resources", &e))?;

@@ -86,7 +86,13 @@ impl From<Problem> for Failure {
         let detail: &str = if problem.detail.is_empty() { &problem.title } else { &problem.detail };
         let message = format!("{detail} [{}]", problem.code);
         match problem.platform_code() {
-            Some(Code::Rejected | Code::RevisionConflict | Code::AlreadyExists) => Self::rejected(message),
+            Some(
+                Code::Rejected
+                | Code::RevisionConflict
+                | Code::AlreadyExists
+                | Code::QuotaExceeded
+                | Code::NoCapacity,
+            ) => Self::rejected(message),
             Some(Code::RequestInvalid | Code::RouteUnknown) => Self::usage(message),
             Some(Code::SessionRequired) => Self::failed(message).hint("sign in again with `dujiang login`"),
             _ => Self::failed(message),

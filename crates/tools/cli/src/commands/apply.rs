@@ -11,6 +11,7 @@ use serde_json::{Value, json};
 
 use crate::context::Context;
 use crate::output;
+use crate::provision::awaits_approval;
 use crate::resources::{ResourceFormat, discover, find_kind, name, text};
 
 const BYTES_MAX: u64 = 16 << 20;
@@ -19,7 +20,7 @@ const BYTES_MAX: u64 = 16 << 20;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 FILE is YAML or JSON: documents with apiVersion, kind, metadata and spec (separated by ---, or as a
-list), or a platform manifest, of which the data centers, applications and units are applied.
+list), or a platform manifest, of which the resources are applied.
 The documents are validated together, then written in order. Each replaces the resource's whole
 spec. If metadata.revision is set, it must be current.
 
@@ -50,7 +51,9 @@ pub(super) struct Change {
 impl Change {
     /// The fields that clients write, before and after the change.
     pub(super) fn writable_fields(&self) -> [Value; 2] {
-        [self.old.as_ref().unwrap_or(&Value::Null), &self.new].map(|resource| {
+        let new =
+            if awaits_approval(&self.new) { &self.new["spec"]["params"]["document"] } else { &self.new };
+        [self.old.as_ref().unwrap_or(&Value::Null), new].map(|resource| {
             let metadata =
                 ["labels", "owners", "finalizers"].map(|key| (key, resource["metadata"][key].clone()));
             json!({"metadata": Value::from_iter(metadata), "spec": resource["spec"]})
@@ -59,6 +62,7 @@ impl Change {
 
     fn verb(&self) -> &'static str {
         match self.writable_fields() {
+            _ if awaits_approval(&self.new) => "awaits approval",
             _ if self.old.is_none() => "created",
             [old, new] if old == new => "unchanged",
             _ => "configured",
@@ -74,6 +78,12 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         if args.output == ResourceFormat::Table {
             // A closed pipe must not stop the remaining writes.
             let _ = output::line(format_args!("{} {}{suffix}", change.key, change.verb()));
+            if awaits_approval(&change.new) && !args.dry_run {
+                let _ = output::line(format_args!(
+                    "another user must approve it: dujiang approve {}",
+                    name(&change.new)
+                ));
+            }
         }
         written.push(change.new);
     }))?;

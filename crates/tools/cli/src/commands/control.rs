@@ -81,8 +81,15 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         store,
         timing: dujiang_unit::Timing::default(),
     };
+    let engine_identity = CaDirectory::of(context.data()).engine_identity();
+    let mut extensions = dujiang_failover::extensions(signing);
+    dujiang_cloud::register(
+        &mut extensions,
+        engine_identity.map_err(|e| Failure::because("cannot load the engine certificate", &e))?,
+    );
+    dujiang_billing::register(&mut extensions);
     context.block_on(async {
-        dujiang_apiserver::serve(options, dujiang_failover::extensions(signing))
+        dujiang_apiserver::serve(options, extensions)
             .await
             .map_err(|e| Failure::because("the control server failed", &e))
     })

@@ -13,7 +13,8 @@ use crate::{format, operations};
 /// Delete resources that nothing depends on
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("target").args(["name", "selector"]).required(true), after_help = "\
-Once the platform has an approver, a deletion requires approval by another user.
+Once the platform has an approver, a deletion requires approval by another user. For a tenant's
+resources the zone decides, and `dujiang undelete` restores them during its retention period.
 
 Examples:
   dujiang delete operation move-unit-1-0190f3
@@ -27,7 +28,7 @@ pub struct Args {
     /// Only check whether the deletion would be accepted
     #[arg(long)]
     dry_run: bool,
-    /// Skip the confirmation of a deletion by selector
+    /// Skip the confirmation of a deletion by selector, or of a resource that holds data
     #[arg(long)]
     yes: bool,
     /// Output format, for each resource
@@ -41,6 +42,9 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     context.block_on(async {
         let kind = args.selection.kind(&client).await?;
         if let Some(name) = &args.selection.name {
+            if kind.holds_data && !args.yes && !args.dry_run {
+                confirm(&format!("Delete {}/{name} with its data?", kind.plural))?;
+            }
             return delete(args, &client, &kind.plural, name, args.revision).await;
         }
         let items = args.selection.fetch(&client, &kind).await?;
@@ -77,7 +81,7 @@ async fn delete(
                 response.json().await.map_err(|e| Failure::because("cannot decode the response", &e))?;
             return args.output.print(&pending, || operations::print(&pending, Format::Table));
         }
-        StatusCode::OK => "is waiting for finalizers",
+        StatusCode::OK => "is marked for deletion",
         _ => "deleted",
     };
     let result: Value =

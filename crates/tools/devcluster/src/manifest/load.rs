@@ -4,17 +4,18 @@
 //! and a type error outside the resources is reported alone.
 
 use std::collections::BTreeMap;
-use std::fmt::Display;
 use std::io::Read as _;
 use std::net::SocketAddr;
 use std::path::Path;
 
 use dujiang_api::config::AccessSpec;
+use dujiang_api::ids::check_name;
 use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::resource::API_VERSION;
 use dujiang_api::unit::FailoverPolicy;
-use dujiang_api::validation::decode;
-use dujiang_api::{DcId, FieldError, Kind, ResourceSet, kinds};
+use dujiang_api::validation::{decode, join};
+use dujiang_api::{DcId, Document, DynKind, FieldError, Kind, ResourceSet};
+use dujiang_iaas::kinds;
 use dujiang_pki::IssuancePolicy;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
@@ -88,6 +89,7 @@ fn load(root: &Value, source: &str, checks: Checks) -> Result<Manifest, Vec<Fiel
         data_centers: loader.data_centers(&file),
         applications: loader.list("applications", &file.applications, &Value::Null),
         units: loader.list("units", &file.units, &unit_defaults),
+        resources: loader.resources(&file.resources),
         documents: loader.documents,
         launchers: loader.launchers,
         witness: file.witness.clone(),
@@ -136,31 +138,53 @@ impl Loader {
     /// Loads the entries at `path`. `defaults` holds the fields that they inherit from the top level.
     fn list<I, K>(&mut self, path: &str, entries: &[Entry], defaults: &Value) -> BTreeMap<I, K>
     where
-        I: DeserializeOwned + Display + Ord,
+        I: DeserializeOwned + Ord,
         K: Kind,
     {
         if entries.is_empty() {
             self.checker.add(path, "must not be empty");
         }
-        let load = |(index, entry)| self.entry(&format!("{path}[{index}]"), entry, defaults);
+        let registry = kinds::registry();
+        let load = |(index, entry)| {
+            let document =
+                self.entry(registry.find(K::KIND)?, &format!("{path}[{index}]"), entry, defaults)?;
+            Some((decode("", &json!(document.name())).ok()?, document.typed::<K>().ok()?.spec))
+        };
         let specs: BTreeMap<I, K> = entries.iter().enumerate().filter_map(load).collect();
         self.checker.has_skipped_entries |= specs.len() < entries.len();
         specs
     }
 
-    fn entry<I, K>(&mut self, path: &str, entry: &Entry, defaults: &Value) -> Option<(I, K)>
-    where
-        I: DeserializeOwned + Display,
-        K: Kind,
-    {
+    fn resources(&mut self, entries: &[Entry]) -> Vec<Document> {
+        let (registry, built_in) = (kinds::registry(), dujiang_api::kinds::registry());
+        let allowed =
+            registry.iter().filter(|kind| kind.info.writable && built_in.get(&kind.info.plural).is_none());
+        let load = |(index, entry): (usize, &Entry)| {
+            let (path, mut entry) = (format!("resources[{index}]"), entry.clone());
+            let word = entry.remove("kind").unwrap_or_default();
+            let Some(kind) = allowed.clone().find(|kind| word == kind.info.kind) else {
+                let names = join(allowed.clone().map(|kind| &kind.info.kind));
+                self.checker.add(format!("{path}.kind"), format!("must be one of {names}"));
+                return None;
+            };
+            self.entry(kind, &path, &entry, &Value::Null)
+        };
+        entries.iter().enumerate().filter_map(load).collect()
+    }
+
+    /// Admits one entry. Returns `None` if it is a duplicate or cannot be decoded.
+    fn entry(&mut self, kind: &DynKind, path: &str, entry: &Entry, defaults: &Value) -> Option<Document> {
         let mut spec = defaults.as_object().cloned().unwrap_or_default();
         spec.retain(|_, value| !value.is_null());
         for (field, value) in entry.clone() {
             let is_text = matches!(field.as_str(), "args" | "env" | "slots");
             spec.insert(field, if is_text { stringify_numbers(value) } else { value });
         }
-        let name = self.decode::<I>(&format!("{path}.name"), &spec.remove("name").unwrap_or_default())?;
-        if !self.checker.define(K::key(&name.to_string()), path) {
+        let name: String = self.decode(&format!("{path}.name"), &spec.remove("name").unwrap_or_default())?;
+        check_name(&name)
+            .map_err(|error| self.checker.add(format!("{path}.name"), error.to_string()))
+            .ok()?;
+        if !self.checker.define(kind.key(&name), path) {
             return None;
         }
         // Translates a path in the API document into a path in the manifest.
@@ -171,15 +195,16 @@ impl Loader {
             let field = if inherited { field.to_owned() } else { format!("{path}.{field}") };
             FieldError { field: field.trim_end_matches('.').to_owned(), message }
         };
-        let metadata = json!({"name": name.to_string()});
+        let metadata = json!({"name": name});
         let document =
-            json!({"apiVersion": API_VERSION, "kind": K::KIND, "metadata": metadata, "spec": spec});
+            json!({"apiVersion": API_VERSION, "kind": kind.info.kind, "metadata": metadata, "spec": spec});
         let errors = kinds::registry().apply(&mut self.admitted, &document, Timestamp::now()).err();
         self.checker.errors.extend(errors.into_iter().flatten().map(relocate));
-        let spec = self.admitted.get::<K>(&name.to_string())?.spec;
-        self.checker.check_discarded(path, &document["spec"], &json!(spec));
+        let admitted =
+            self.admitted.document(&kind.info.kind, &name).filter(|it| !it.spec.is_null())?.clone();
+        self.checker.check_discarded(path, &document["spec"], &admitted.spec);
         self.documents.push(document);
-        Some((name, spec))
+        Some(admitted)
     }
 
     fn decode<T: DeserializeOwned>(&mut self, path: &str, value: &Value) -> Option<T> {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use dujiang_api::config::{AccessSpec, OidcConfig};
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec, Network};
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{AppId, DcId, PlatformId, UnitId};
+use dujiang_api::{AppId, DcId, Document, PlatformId, UnitId};
 use dujiang_evidence::SignatureAlgorithm;
 use dujiang_pki::{IssuancePolicy, ServerCertificate};
 use serde::Deserialize;
@@ -41,7 +41,9 @@ pub struct Manifest {
     pub applications: BTreeMap<AppId, ApplicationSpec>,
     /// Units by name.
     pub units: BTreeMap<UnitId, UnitSpec>,
-    /// The same resources as API documents, in dependency order.
+    /// The admitted resources of other kinds.
+    pub resources: Vec<Document>,
+    /// All resources as API documents, in dependency order.
     pub documents: Vec<Value>,
     /// Command prefixes for starting agents. A launcher must `exec` the agent, as `ip netns exec` does.
     pub launchers: BTreeMap<DcId, Vec<String>>,

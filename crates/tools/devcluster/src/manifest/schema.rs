@@ -37,6 +37,9 @@ pub(super) struct ManifestFile {
     pub(super) witness: Option<Witness>,
     pub(super) applications: Vec<Entry>,
     pub(super) units: Vec<Entry>,
+    /// Resources of other kinds, each with its `kind`.
+    #[serde(default)]
+    pub(super) resources: Vec<Entry>,
 }
 
 #[derive(Deserialize)]

@@ -118,7 +118,7 @@ const INVALID: &[(&str, &str, usize, &str, &str)] = &[
     ("command: sh", "command: dujiang-bnak", 1, "applications[0].command", "`dujiang-bnak` was not found"),
     ("command: sh", "command: ./target/bank", 1, "applications[0].command", "use an absolute path"),
     ("data_centers: [chengdu-1, chengdu-2, guiyang-1]", "data_centers: [chengdu-1, chengdu-2]", 3, "units[0].replicas", "does not run in guiyang-1"),
-    ("- name: bank", "- name: postgres", 4, "applications[0].name", "reserved name"),
+    ("- name: bank", "- name: postgres", 6, "applications[0].name", "reserved name"),
     ("prefix: /v1/accounts/", "prefix: v1/accounts/", 1, "applications[0].routes[1].prefix", "must start with '/'"),
     ("prefix: /v1/customers/", "prefix: /v1/", 5, "applications[0].routes[1].prefix", "`/v1/` matches first"),
     ("form: hash", "form: sha", 1, "applications[0].routes[0].key", "`hash` or `numeric`"),

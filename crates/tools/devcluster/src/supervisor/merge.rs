@@ -41,7 +41,12 @@ pub(super) async fn apply(
     report: impl Fn(&str),
 ) -> Result<Manifest, Failure> {
     let mut live = BTreeMap::new();
-    for plural in [DataCenterSpec::PLURAL, ApplicationSpec::PLURAL, UnitSpec::PLURAL] {
+    let registry = dujiang_iaas::kinds::registry();
+    let others: Vec<_> =
+        manifest.resources.iter().filter_map(|it| Some((&registry.find(&it.kind)?.info, it))).collect();
+    let plurals = [DataCenterSpec::PLURAL, ApplicationSpec::PLURAL, UnitSpec::PLURAL].into_iter();
+    for plural in plurals.chain(others.iter().map(|(kind, _)| kind.plural.as_str())).collect::<BTreeSet<_>>()
+    {
         for mut item in client.dynamic(plural).list(None).await? {
             let key = format!("{plural}/{}", item["metadata"]["name"].as_str().unwrap_or_default());
             live.insert(key, item["spec"].take());
@@ -67,6 +72,9 @@ pub(super) async fn apply(
         units: plan.add(&manifest.units)?,
         ..manifest.clone()
     };
+    for (kind, resource) in others {
+        plan.add_one(&kind.kind, &kind.plural, resource.name().to_owned(), &resource.spec);
+    }
     plan.check_omitted()?;
     let documents: Vec<Value> = plan.writes.iter().map(|write| write.document.clone()).collect();
     validate_batch(client, &documents).await?;
@@ -84,7 +92,7 @@ pub(super) async fn apply(
 }
 
 struct Write {
-    plural: &'static str,
+    plural: String,
     name: String,
     document: Value,
     precondition: Option<Precondition>,
@@ -107,7 +115,9 @@ impl Plan<'_> {
     {
         let mut effective = BTreeMap::new();
         for (name, spec) in specs {
-            let Some(merged) = self.add_one::<S>(name.to_string(), &json!(spec)) else { continue };
+            let Some(merged) = self.add_one(S::KIND, S::PLURAL, name.to_string(), &json!(spec)) else {
+                continue;
+            };
             let spec = serde_json::from_value(merged)
                 .map_err(|e| Failure::because(format!("cannot merge {name}"), &e))?;
             effective.insert(name.clone(), spec);
@@ -116,8 +126,8 @@ impl Plan<'_> {
     }
 
     /// Returns the merged spec, or `None` for a resource that stays deleted.
-    fn add_one<K: Kind>(&mut self, name: String, file: &Value) -> Option<Value> {
-        let key = K::key(&name);
+    fn add_one(&mut self, kind: &str, plural: &str, name: String, file: &Value) -> Option<Value> {
+        let key = format!("{plural}/{name}");
         self.applied.specs.insert(key.clone(), file.clone());
         let (base, live) = (self.base.specs.get(&key), self.live.get(&key));
         let spec = if let Some(live) = live {
@@ -131,9 +141,9 @@ impl Plan<'_> {
             file.clone()
         };
         if live != Some(&spec) {
-            let document = json!({"kind": K::KIND, "metadata": {"name": name}, "spec": spec});
+            let document = json!({"kind": kind, "metadata": {"name": name}, "spec": spec});
             let precondition = live.is_none().then_some(Precondition::Absent);
-            self.writes.push(Write { plural: K::PLURAL, name, document, precondition });
+            self.writes.push(Write { plural: plural.to_owned(), name, document, precondition });
         }
         Some(spec)
     }
@@ -210,9 +220,9 @@ mod tests {
         let base = LastApplied { restored_at: None, specs: [("units/u".to_owned(), spec.clone())].into() };
         let live = BTreeMap::new();
         let mut plan = plan(&base, &live);
-        assert_eq!(plan.add_one::<UnitSpec>("u".to_owned(), &spec), None);
+        assert_eq!(plan.add_one("Unit", "units", "u".to_owned(), &spec), None);
         plan.applied.restored_at = Some(Timestamp::UNIX_EPOCH);
-        assert_eq!(plan.add_one::<UnitSpec>("u".to_owned(), &spec), Some(spec));
+        assert_eq!(plan.add_one("Unit", "units", "u".to_owned(), &spec), Some(spec));
         assert_eq!(plan.writes.len(), 1);
     }
 

@@ -1,0 +1,60 @@
+//! `dujiang flow check`: explains whether the flow policy allows a connection.
+
+use dujiang_client::Method;
+use dujiang_devcluster::Failure;
+use dujiang_iaas::flow::FlowVerdict;
+
+use crate::context::Context;
+use crate::output::{self, Format, Paint};
+
+/// Explain whether a connection is allowed
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  dujiang flow check emei-loans-dev emei-loans-prod 5432")]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Explain the verdict for one connection; exits with 1 if it is denied
+    #[command(after_help = "Example:\n  dujiang flow check emei-loans-dev-web emei-loans-prod-db 5432")]
+    Check {
+        /// The source: an environment, a machine or an external system
+        from: String,
+        /// The destination
+        to: String,
+        /// The destination port
+        port: u16,
+        /// Check UDP instead of TCP
+        #[arg(long)]
+        udp: bool,
+        /// Output format
+        #[arg(short, long, value_enum, default_value_t)]
+        output: Format,
+    },
+}
+
+/// Runs the command.
+pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    let Command::Check { from, to, port, udp, output } = &args.command;
+    let request =
+        context.client()?.request(Method::GET, "/v1/flows/check").query("from", from).query("to", to);
+    let request = request.query("port", port.to_string()).query("protocol", if *udp { "udp" } else { "tcp" });
+    let (verdict, paint): (FlowVerdict, _) = (context.call(request.json())?, Paint::stdout());
+    if *output == Format::Json {
+        output::json(&verdict)?;
+    } else {
+        let result = if verdict.allowed { paint.green("allowed") } else { paint.red("denied") };
+        output::line(format_args!("{result}: {}", verdict.reason))?;
+        output::line(if verdict.enforced {
+            "enforced: the engine has the current ACLs".to_owned()
+        } else {
+            format!(
+                "{}: neither end is in a pool, or an ACL is not applied yet",
+                paint.yellow("not enforced")
+            )
+        })?;
+    }
+    if verdict.allowed { Ok(()) } else { Err(Failure::silent(1)) }
+}

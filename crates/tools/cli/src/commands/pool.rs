@@ -1,0 +1,59 @@
+//! `dujiang pool`: connects Incus to the platform, and drains its cluster members.
+
+use dujiang_api::operation::OperationSpec;
+use dujiang_client::Method;
+use dujiang_devcluster::Failure;
+use dujiang_iaas::requests::{DrainMember, UndrainMember};
+
+use crate::context::Context;
+use crate::operations::{self, StartOptions};
+use crate::output;
+
+/// Connect and maintain the Incus clusters behind pools
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  dujiang pool drain dev-chengdu node2")]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Print the client certificate that Incus must trust
+    #[command(
+        after_help = "Example:\n  dujiang pool certificate | incus config trust add-certificate - --name dujiang"
+    )]
+    Certificate,
+    /// Move a member's machines to the other members, restarting them
+    ///
+    /// Machines with a volume or an anti-affinity group are stopped in place until `undrain`.
+    #[command(after_help = "Example:\n  dujiang pool drain dev-chengdu node2")]
+    Drain(MemberArgs),
+    /// Return a drained member to service, with its machines
+    #[command(after_help = "Example:\n  dujiang pool undrain dev-chengdu node2")]
+    Undrain(MemberArgs),
+}
+
+#[derive(Debug, clap::Args)]
+struct MemberArgs {
+    /// The pool
+    pool: String,
+    /// The cluster member
+    member: String,
+    #[command(flatten)]
+    options: StartOptions,
+}
+
+/// Runs the command.
+pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    let (Command::Drain(target) | Command::Undrain(target)) = &args.command else {
+        let request = context.client()?.request(Method::GET, "/v1/engine-certificate");
+        return context.block_on(async { output::response(request.send().await?).await });
+    };
+    let (pool, member) = (target.pool.clone(), target.member.clone());
+    let spec = match args.command {
+        Command::Drain(_) => OperationSpec::new(&DrainMember { pool, member }),
+        _ => OperationSpec::new(&UndrainMember { pool, member }),
+    };
+    operations::start(&spec, &target.options, context)
+}

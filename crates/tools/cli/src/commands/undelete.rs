@@ -1,0 +1,31 @@
+//! `dujiang undelete`: cancels a deletion within its retention period.
+
+use dujiang_api::operation::OperationSpec;
+use dujiang_devcluster::Failure;
+use dujiang_iaas::requests::Undelete;
+
+use crate::context::Context;
+use crate::operations::{self, StartOptions};
+use crate::resources::{discover, find_kind};
+
+/// Restore a deleted environment, machine, volume or snapshot
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+A deleted resource remains restorable for its zone's retention period, and is not billed meanwhile.
+
+Example:
+  dujiang undelete machine emei-loans-dev-web")]
+pub struct Args {
+    /// Resource kind, plural or short name
+    kind: String,
+    /// Resource name
+    name: String,
+    #[command(flatten)]
+    options: StartOptions,
+}
+
+/// Runs the command.
+pub fn run(Args { kind, name, options }: &Args, context: &Context) -> Result<(), Failure> {
+    let kind = find_kind(&context.block_on(discover(&context.client()?))?, kind)?.plural.clone();
+    operations::start(&OperationSpec::new(&Undelete { kind, object: name.clone() }), options, context)
+}
