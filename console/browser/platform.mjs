@@ -6,6 +6,7 @@ import { createInterface } from 'node:readline';
 import { launch } from './support/browser.mjs';
 import { checkLargeCluster } from './support/large-cluster.mjs';
 import { actions } from './support/actions.mjs';
+import { cloudScenario } from './cloud.mjs';
 import { coldLoad } from './page-load.mjs';
 import { keyboard } from './support/keyboard.mjs';
 import { sendTracedRequest } from './support/traced-request.mjs';
@@ -17,6 +18,7 @@ const { page, checkPage, runSteps } = await launch(url, dir);
 const host = createInterface({ input: process.stdin });
 
 const { button, link, heading, navigate, passwordOf, signIn, setPassword, signOut, createUser } = actions(page);
+const cloud = cloudScenario(page, checkPage);
 const { press } = keyboard(page);
 /** Exceeds the browser's connection limit per origin. */
 const TABS = 7;
@@ -56,6 +58,8 @@ const steps = {
     await heading('guiyang-1').waitFor();
     await button('Run drill…').click({ trial: true });
   },
+
+  ...cloud.setup,
 
   async 'creates users'() {
     await navigate('Users');
@@ -421,6 +425,8 @@ const steps = {
     });
     assert.deepEqual(result, [403, 'identity.forbidden']);
   },
+
+  ...cloud.steps('wang'),
 };
 
 await runSteps(steps).finally(() => host.close());

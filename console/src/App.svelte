@@ -17,8 +17,10 @@
 
   const user = $derived(session.current?.must_change_password ? '' : session.user);
   const canReadAlerts = $derived(!!user && session.can('metrics.read'));
+  // The home page of a tenant's user is the portal.
+  const showsOverview = $derived(route.path === '/' && !session.isTenantUser);
   // The other pages are preloaded after the first view, so that they are available during an outage.
-  const needsPages = $derived(!!user && (route.path !== '/' || live.status !== null));
+  const needsPages = $derived(!!user && (!showsOverview || live.status !== null));
   const pages = $derived(needsPages ? import('./pages/Routes.svelte') : undefined);
 
   void session.refresh();
@@ -52,7 +54,7 @@
     <div>
       <ConnectionBanner />
       <main id="content" tabindex="-1" class:stale={live.connection === 'disconnected'}>
-        {#if route.path === '/'}
+        {#if showsOverview}
           <OverviewPage />
         {:else}
           {#await pages}

@@ -9,7 +9,7 @@ import { session } from './session.svelte';
 import { Stream } from './stream';
 
 const STATUS_WATCH = '/v1/status/watch';
-const RESOURCE_WATCH = '/v1/watch?kinds=datacenters,applications,operations';
+const resourceWatch = () => `/v1/watch?kinds=${session.isTenantUser ? '' : 'datacenters,applications,'}operations`;
 /** Status events further apart than this are not compared to derive rates and moves. */
 const MAX_GAP_MS = 10_000;
 
@@ -49,7 +49,7 @@ class LiveStore {
     this.stream?.close();
     if (document.hidden) return;
     this.stream = new Stream({
-      paths: () => [STATUS_WATCH, ...(session.can('resources.read') ? [RESOURCE_WATCH] : [])],
+      paths: () => [STATUS_WATCH, ...(session.can('resources.read') ? [resourceWatch()] : [])],
       handlers: {
         status: (data) => this.updateStatus(data as Status),
         snapshot: (data) => (this.resources = (data as { items: Resource[] }).items),

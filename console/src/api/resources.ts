@@ -11,7 +11,7 @@ export async function listResources(plural: string, after = ''): Promise<Resourc
   return page.next ? [...page.items, ...(await listResources(plural, page.next))] : page.items;
 }
 
-/** Updates `original` unless it has changed, or creates a resource if there is no original. */
+/** Updates `original` unless it has changed, or creates a resource if there is no original. Returns an operation if approval is required. */
 export function putResource(plural: string, draft: ResourceDraft, original: Resource | undefined, dryRun: boolean) {
   const name = (original ?? draft).metadata?.name;
   if (!name) throw new ApiError({ code: 'console.name_required', title: '', status: 0 });

@@ -1,4 +1,5 @@
 /** The user's session: password and OIDC sign-in, permissions and sign-out. */
+import { isTenantUser } from '../model/tenancy';
 import type { OidcRedirect, Session } from './generated';
 import { ApiError, credentials, get, send } from './http';
 
@@ -19,6 +20,11 @@ class SessionStore {
 
   get user(): string {
     return this.current?.user ?? '';
+  }
+
+  /** Whether the user has only roles within tenants, and so cannot read the platform's resources. */
+  get isTenantUser(): boolean {
+    return isTenantUser(this.current?.roles ?? []);
   }
 
   /** Whether to offer an action. The server enforces the permission. */

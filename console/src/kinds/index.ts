@@ -4,8 +4,9 @@ import type { Condition, KindInfo, Status } from '../api/generated';
 import { live } from '../api/live.svelte';
 import { formatRate, t, translate } from '../i18n/index.svelte';
 import { INSTANCE_TONES, applicationNames } from '../model/application';
+import { PROVISION_TONES } from '../model/cloud';
 import { DATA_CENTER_TONES, dataCenterState } from '../model/datacenter';
-import { formatBytes } from '../model/format';
+import { formatBytes, formatTime } from '../model/format';
 import { type Resource, type ResourceDraft, formatValue, resolvePointer } from '../model/resource';
 import { type Tone, failoverRisk, isDegraded, observedDurability, replicationMode, standbysOf, unitState, unitTone } from '../model/unit';
 import { freePort, freeSlots, nextUnitName } from '../model/unit-defaults';
@@ -13,6 +14,9 @@ import ApplicationActions from './ApplicationActions.svelte';
 import ApplicationOverview from './ApplicationOverview.svelte';
 import DataCenterActions from './DataCenterActions.svelte';
 import DataCenterOverview from './DataCenterOverview.svelte';
+import InvoiceOverview from './InvoiceOverview.svelte';
+import MachineActions from './MachineActions.svelte';
+import SnapshotActions from './SnapshotActions.svelte';
 import UnitActions from './UnitActions.svelte';
 import UnitOverview from './UnitOverview.svelte';
 
@@ -106,27 +110,51 @@ const datacenters: KindExtension = {
 
 export const KIND_EXTENSIONS: Record<string, KindExtension> = { units, applications, datacenters };
 
+type DocumentComponent = Component<{ resource: Resource }>;
+
+/** Extensions that need only the resource's document. */
+export const DOCUMENT_EXTENSIONS: Record<string, { Actions?: DocumentComponent; Overview?: DocumentComponent }> = {
+  machines: { Actions: MachineActions },
+  snapshots: { Actions: SnapshotActions },
+  invoices: { Overview: InvoiceOverview },
+};
+
 /** Kinds without an extension are polled. */
 export const RESOURCE_POLL_MS = 3_000;
 
 const fieldName = (heading: string) => heading.toLowerCase().replaceAll(' ', '_');
 
-/** The field names of a kind's columns. */
-export const columnsOf = (kind: KindInfo) => KIND_EXTENSIONS[kind.plural]?.columns ?? kind.columns.map(({ name }) => fieldName(name));
+/** The field names of a kind's columns, without those that `healthOf` covers. */
+export function columnsOf(kind: KindInfo): string[] {
+  const discovered = kind.columns.filter(({ pointer }) => !/^\/status\/(state|conditions\/0\/status)$/.test(pointer));
+  return KIND_EXTENSIONS[kind.plural]?.columns ?? discovered.map(({ name }) => fieldName(name));
+}
+
+function formatCell(field: string, value: unknown): string {
+  if (typeof value === 'boolean' || (field === 'type' && value)) return translate(t().values, String(value));
+  return typeof value === 'string' && /^\d{4}-\d\d-\d\dT[\d:.]+Z$/.test(value) ? formatTime(value) : formatValue(value);
+}
 
 /** The heading and text of each of a row's columns. */
 export function cellsOf(kind: KindInfo, { resource, cells }: ResourceRow): [string, string][] {
   const discovered = kind.columns.map(({ name, pointer }) => [fieldName(name), resolvePointer(resource, pointer)]);
   const values = { ...Object.fromEntries(discovered), ...cells?.() };
-  return columnsOf(kind).map((field) => [translate(t().fields, field), formatValue(values[field]) || '–']);
+  return columnsOf(kind).map((field) => [translate(t().fields, field), formatCell(field, values[field]) || '–']);
 }
 
-/** A pending deletion, the observed health, or else the `Ready` condition. */
+/** A pending deletion, the observed health, the provisioning state, or else the `Ready` condition. */
 export function healthOf({ resource, health }: ResourceRow): ResourceRow['health'] {
-  if (resource?.metadata.deleted_at) return { tone: 'warning', text: t().resources.terminating };
+  const provision = resolvePointer(resource, '/status/state') as keyof typeof PROVISION_TONES;
+  if (resource?.metadata.deleted_at && provision !== 'deleted') return { tone: 'warning', text: t().resources.terminating };
   if (health) return health;
   const conditions = resolvePointer(resource, '/status/conditions') as Condition[] | undefined;
   const ready = conditions?.find(({ type }) => type === 'Ready')?.status;
+  if (Object.hasOwn(PROVISION_TONES, provision)) {
+    // A machine can be running while a change to it is still pending or has failed.
+    const lagging = PROVISION_TONES[provision] === 'ok' && ready !== 'True';
+    const text = t().values[provision] + (lagging ? ` · ${t().instances.states.unready}` : '');
+    return { tone: lagging ? 'warning' : PROVISION_TONES[provision], text };
+  }
   const state = ready && ({ True: 'ready', False: 'unready', Unknown: 'unknown' } as const)[ready];
   return state && { tone: INSTANCE_TONES[state], text: t().instances.states[state] };
 }

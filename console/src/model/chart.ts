@@ -12,6 +12,13 @@ export interface ChartStyle {
   palette: string[];
 }
 
+export function readStyle(element: Element): ChartStyle {
+  const style = getComputedStyle(element);
+  const color = (name: string) => style.getPropertyValue(`--${name}`).trim();
+  const all = [1, 2, 3, 4, 5, 6].map((n) => color(`series-${n}`));
+  return { text: color('muted'), grid: color('border'), font: style.fontFamily, palette: all };
+}
+
 interface ChartInput {
   data: ChartData;
   /** Y-axis ticks. */

@@ -1,10 +1,10 @@
-/** Parses and formats grants: a role, optionally scoped to a data center (`operator@chengdu-1`). */
+/** Parses and formats grants: a role, optionally scoped to a data center (`operator@chengdu-1`) or tenant (`member@emei`). */
 
 export const isScoped = (grant: string) => grant.includes('@');
 
 export function formatGrant(roleNames: Record<string, string>, grant: string): string {
-  const [role = '', dc] = grant.split('@');
-  return (roleNames[role] ?? role) + (dc ? ` (${dc})` : '');
+  const [role = '', scope] = grant.split('@');
+  return (roleNames[role] ?? role) + (scope ? ` (${scope})` : '');
 }
 
 export const parseGrants = (text: string) => text.split(/[\s,，、]+/).filter(Boolean);

@@ -14,6 +14,9 @@ const ROUTES = {
   operation: '/operations/*',
   audit: '/audit',
   users: '/users',
+  portal: '/portal',
+  capacity: '/capacity',
+  flows: '/flows',
   resources: '/*',
   resource: '/*/*',
 };
@@ -39,6 +42,10 @@ export function matchRoute(path: string, plurals: string[]): RouteMatch {
 }
 
 export const pathTo = (...segments: string[]) => `/${segments.map(encodeURIComponent).join('/')}`;
+
+/** The page for the response to a write: the resource, or the operation that awaits approval. */
+export const resultPath = (plural: string, { kind, metadata }: { kind: string; metadata: { name: string } }) =>
+  pathTo(kind === 'Operation' ? 'operations' : plural, metadata.name);
 
 /** Encodes the non-empty parameters, with a leading `?` if there are any. */
 export function queryString(parameters: Record<string, string>): string {

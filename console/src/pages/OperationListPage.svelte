@@ -4,6 +4,7 @@
   import { get } from '../api/http';
   import { live } from '../api/live.svelte';
   import { Query } from '../api/request.svelte';
+  import { session } from '../api/session.svelte';
   import ApprovalDialog from '../components/operations/ApprovalDialog.svelte';
   import OperationControls from '../components/operations/OperationControls.svelte';
   import OperationTable from '../components/operations/OperationTable.svelte';
@@ -22,7 +23,7 @@
   // A finished operation may have produced a report.
   $effect(() => {
     void finishedCount;
-    void reports.load(() => get('/v1/evidence'));
+    if (session.can('evidence.read')) void reports.load(() => get('/v1/evidence'));
   });
 </script>
 

@@ -6,11 +6,13 @@
   import { apiPath, getOptional } from '../api/http';
   import { live } from '../api/live.svelte';
   import { Query } from '../api/request.svelte';
+  import { session } from '../api/session.svelte';
   import ApprovalDialog from '../components/operations/ApprovalDialog.svelte';
   import EventTimeline from '../components/operations/EventTimeline.svelte';
   import EvidenceReport from '../components/operations/EvidenceReport.svelte';
   import OperationControls from '../components/operations/OperationControls.svelte';
   import OperationTable from '../components/operations/OperationTable.svelte';
+  import RequestedDocument from '../components/operations/RequestedDocument.svelte';
   import Topology from '../components/topology/Topology.svelte';
   import ErrorMessage from '../components/ui/ErrorMessage.svelte';
   import Properties from '../components/ui/Properties.svelte';
@@ -32,7 +34,7 @@
   let reviewing = $state(false);
 
   const fetchEvidence = async () => evidence.value ?? getOptional<Envelope>(apiPath('evidence', id));
-  $effect(() => (finished ? evidence.poll(EVIDENCE_POLL_MS, fetchEvidence) : undefined));
+  $effect(() => (finished && session.can('evidence.read') ? evidence.poll(EVIDENCE_POLL_MS, fetchEvidence) : undefined));
 </script>
 
 {#if operation}
@@ -55,6 +57,7 @@
       [t().fields.duration, t().duration(elapsedMs(operation, live.now))],
     ]}
   />
+  <RequestedDocument {operation} />
   <details>
     <summary>YAML</summary>
     <pre>{stringify(operation)}</pre>
@@ -77,6 +80,6 @@
   <EvidenceReport envelope={evidence.value} standalone={!operation} />
 {:else if evidence.problem}
   <ErrorMessage problem={evidence.problem} />
-{:else if finished}
+{:else if finished && (!operation || session.can('evidence.read'))}
   <p class="empty">{t().evidence.none}</p>
 {/if}

@@ -6,6 +6,7 @@
   import { apiPath, get } from '../api/http';
   import { live } from '../api/live.svelte';
   import { Query } from '../api/request.svelte';
+  import WorkflowButton from '../components/cloud/WorkflowButton.svelte';
   import RelatedOperations from '../components/operations/RelatedOperations.svelte';
   import StartOperationButton from '../components/operations/StartOperationButton.svelte';
   import DeleteDialog from '../components/resources/DeleteDialog.svelte';
@@ -18,7 +19,8 @@
   import Section from '../components/ui/Section.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import { t } from '../i18n/index.svelte';
-  import { KIND_EXTENSIONS, RESOURCE_POLL_MS, cellsOf, healthOf } from '../kinds';
+  import { DOCUMENT_EXTENSIONS, KIND_EXTENSIONS, RESOURCE_POLL_MS, cellsOf, healthOf } from '../kinds';
+  import { RESTORABLE } from '../model/cloud';
   import type { Resource } from '../model/resource';
   import type { JsonSchema } from '../model/schema';
   import { route, withQuery } from '../router.svelte';
@@ -27,6 +29,7 @@
 
   const plural = $derived(kind.plural);
   const extension = $derived(KIND_EXTENSIONS[plural]);
+  const { Actions, Overview } = $derived(DOCUMENT_EXTENSIONS[plural] ?? {});
   const query = new Query<Resource>();
   const schema = new Query<JsonSchema>();
 
@@ -39,7 +42,9 @@
   });
   const resource = $derived(row?.resource);
   const health = $derived(row && healthOf(row));
-  const tabs = $derived((['overview', 'details', 'yaml'] as const).filter((tab) => (tab === 'overview' ? extension : resource)));
+  const tabs = $derived(
+    (['overview', 'details', 'yaml'] as const).filter((tab) => (tab === 'overview' ? (extension ?? Overview) : resource)),
+  );
   const activeTab = $derived(tabs.find((tab) => tab === route.query.get('tab')) ?? tabs[0]);
 </script>
 
@@ -54,6 +59,11 @@
       <StartOperationButton target={{ kind: kind.kind, name }} />
     {/if}
     {#if resource}
+      {#if resource.metadata.deleted_at && RESTORABLE.includes(plural)}
+        <WorkflowButton type="undelete" params={{ kind: plural, object: name }} subject={name} permission="workloads.restore" />
+      {:else if Actions}
+        <Actions {resource} />
+      {/if}
       {#if kind.writable}
         <ActionButton label={t().resources.edit} permission={discovery.can('resources.write', plural)}>
           {#snippet dialog(onclose)}
@@ -66,10 +76,10 @@
             />
           {/snippet}
         </ActionButton>
+        <ActionButton label={t().resources.delete} permission={discovery.can('resources.delete', plural)}>
+          {#snippet dialog(onclose)}<DeleteDialog {kind} {resource} {onclose} />{/snippet}
+        </ActionButton>
       {/if}
-      <ActionButton label={t().resources.delete} permission={discovery.can('resources.delete', plural)}>
-        {#snippet dialog(onclose)}<DeleteDialog {plural} {resource} {onclose} />{/snippet}
-      </ActionButton>
     {/if}
   </div>
 </div>
@@ -81,6 +91,9 @@
   {#if activeTab === 'overview' && extension}
     <Properties items={cellsOf(kind, row)} />
     <extension.Overview {name} />
+  {:else if activeTab === 'overview' && Overview && resource}
+    <Properties items={cellsOf(kind, row)} />
+    <Overview {resource} />
   {:else if activeTab === 'yaml'}
     <pre>{stringify(resource)}</pre>
   {:else}

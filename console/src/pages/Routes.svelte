@@ -8,12 +8,15 @@
   import { route } from '../router.svelte';
   import AlertsPage from './AlertsPage.svelte';
   import AuditLogPage from './AuditLogPage.svelte';
+  import CapacityPage from './CapacityPage.svelte';
   import DatabaseListPage from './DatabaseListPage.svelte';
   import DatabasePage from './DatabasePage.svelte';
   import ExplorePage from './ExplorePage.svelte';
+  import FlowMatrixPage from './FlowMatrixPage.svelte';
   import InstancePage from './InstancePage.svelte';
   import OperationListPage from './OperationListPage.svelte';
   import OperationPage from './OperationPage.svelte';
+  import PortalPage from './PortalPage.svelte';
   import ReportPage from './ReportPage.svelte';
   import ResourceListPage from './ResourceListPage.svelte';
   import ResourcePage from './ResourcePage.svelte';
@@ -32,6 +35,9 @@
 
 {#if page === 'resources' && kind}<ResourceListPage {kind} />
 {:else if page === 'resource' && kind}<ResourcePage {kind} name={second} />
+{:else if page === 'portal' || page === 'overview'}<PortalPage />
+{:else if page === 'capacity'}<CapacityPage />
+{:else if page === 'flows'}<FlowMatrixPage />
 {:else if page === 'databases'}<DatabaseListPage />
 {:else if page === 'database'}<DatabasePage unit={first} dc={second} />
 {:else if page === 'instance'}<InstancePage application={first} dc={second} name={third} />

@@ -5,6 +5,7 @@
   import { Mutation } from '../../api/request.svelte';
   import { t, translate } from '../../i18n/index.svelte';
   import { isScoped, parseGrants } from '../../model/grant';
+  import { TENANT_ROLES } from '../../model/tenancy';
   import FormDialog from '../ui/FormDialog.svelte';
   import Secret from '../ui/Secret.svelte';
 
@@ -16,10 +17,13 @@
   const form = $state({ name, display, disabled, service });
   let globalRoles = $state(roles.filter((grant) => !isScoped(grant)));
   let scopedRoles = $state(roles.filter(isScoped).join(' '));
+  let tenantScope = $state('');
   let password = $state('');
   let pending = $state.raw<OperationResponse>();
 
-  const grants = $derived([...globalRoles, ...parseGrants(scopedRoles)]);
+  const tenantRoles = $derived(globalRoles.filter((role) => TENANT_ROLES.includes(role)));
+  const withScope = (role: string) => (tenantRoles.includes(role) && tenantScope.trim() ? `${role}@${tenantScope.trim()}` : role);
+  const grants = $derived([...globalRoles.map(withScope), ...parseGrants(scopedRoles)]);
 
   function showResult(response: User | OperationResponse) {
     if ('spec' in response) pending = response;
@@ -59,8 +63,16 @@
       </label>
     {/each}
   </fieldset>
+  {#if tenantRoles.length > 0}
+    <label>
+      {t().users.tenantScope}
+      <input required={tenantRoles.includes('tenant-admin')} placeholder="emei-loans" autocapitalize="none" bind:value={tenantScope} />
+    </label>
+  {/if}
   <label>
-    {t().users.scopedRoles} <input placeholder="operator@chengdu-1" autocapitalize="none" spellcheck="false" bind:value={scopedRoles} />
+    {t().users.scopedRoles}
+    <input placeholder="operator@chengdu-1" autocapitalize="none" spellcheck="false" bind:value={scopedRoles} />
+    <span class="small muted">{t().users.scopeHelp}</span>
   </label>
   {#if user}
     <label><input type="checkbox" bind:checked={form.disabled} /> {t().users.disabled}</label>

@@ -10,6 +10,7 @@
   import Properties from '../ui/Properties.svelte';
   import Secret from '../ui/Secret.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
+  import RequestedDocument from './RequestedDocument.svelte';
 
   let { operation, onclose }: { operation: Operation; onclose: () => void } = $props();
 
@@ -37,6 +38,7 @@
       [t().approval.deadline, status.approval && formatTime(status.approval.expires_at)],
     ]}
   />
+  <RequestedDocument {operation} />
   {#if status.approval?.data_loss && spec.type !== 'suspend-sync'}
     {@const { lag, unreported_ms, reason, to } = status.approval.data_loss}
     <h3><StatusLabel tone="critical">{t().approval.dataLoss(to)}</StatusLabel></h3>

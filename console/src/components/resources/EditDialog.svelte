@@ -5,9 +5,12 @@
   import { apiPath, get } from '../../api/http';
   import { Mutation } from '../../api/request.svelte';
   import { putResource } from '../../api/resources';
+  import { session } from '../../api/session.svelte';
   import { t } from '../../i18n/index.svelte';
   import { type Resource, type ResourceDraft, changedFields, formatValue, isObject, toDraft } from '../../model/resource';
+  import { resultPath } from '../../model/routes';
   import { type JsonSchema, initialValue } from '../../model/schema';
+  import { navigate } from '../../router.svelte';
   import SchemaField from '../schema/SchemaField.svelte';
   import YamlInput from '../schema/YamlInput.svelte';
   import FormDialog from '../ui/FormDialog.svelte';
@@ -45,6 +48,12 @@
       draft = original ? toDraft(original) : { ...blank, ...template?.() };
     }),
   );
+
+  async function onsubmit() {
+    const saved = await putResource(kind.plural, draft, original, false);
+    if (saved.kind === 'Operation') navigate(resultPath(kind.plural, saved));
+    else onsaved(saved);
+  }
 </script>
 
 <FormDialog
@@ -55,7 +64,7 @@
   disabled={!root}
   effects={changes.map(({ path, before, after }) => `${path}: ${formatValue(before) || '–'} → ${formatValue(after) || '–'}`)}
   onvalidate={() => putResource(kind.plural, draft, original, true)}
-  onsubmit={async () => onsaved(await putResource(kind.plural, draft, original, false))}
+  {onsubmit}
 >
   {#if root}
     <div class="tabs">
@@ -77,6 +86,6 @@
         />
       {/each}
     {/if}
-    <p class="muted">{t().resources.manifest}</p>
+    {#if !session.isTenantUser}<p class="muted">{t().resources.manifest}</p>{/if}
   {/if}
 </FormDialog>

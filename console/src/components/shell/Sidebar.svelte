@@ -19,10 +19,21 @@
     security: { users: 'users.read', audit: 'audit.read' },
   };
 
+  /** The cloud's kinds by group. These groups are collapsible. */
+  const KINDS = {
+    cloud: ['machines', 'volumes', 'snapshots', 'networks', 'flowrules', 'externalsystems', 'environments', 'projects', 'tenants', 'pools'],
+    catalog: ['flavors', 'images', 'templates', 'zones'],
+    billing: ['invoices', 'adjustments', 'pricelists'],
+  };
+
   const link = (name: string) => ({ href: pathTo(name), label: translate(t().nav, name) });
   const permitted = (pages: Record<string, string>) =>
     Object.entries(pages).flatMap(([name, action]) => (session.can(action) ? link(name) : []));
-  const isBuiltIn = (plural: string) => Object.values(PAGES).some((pages) => plural in pages);
+  const isBuiltIn = (plural: string) =>
+    Object.values(PAGES).some((pages) => plural in pages) || Object.values(KINDS).flat().includes(plural);
+  const readable = (plurals: string[]) => plurals.flatMap((plural) => (discovery.can('resources.read', plural) ? link(plural) : []));
+  /** A page that presents the resources of one kind. */
+  const view = (name: string, plural: string) => readable([plural]).map(() => link(name));
 
   const reports = $derived(
     Object.entries(live.applications).flatMap(([application, { spec }]) =>
@@ -30,13 +41,18 @@
     ),
   );
   const groups = $derived({
-    '': [{ href: '/', label: t().nav.overview }],
-    workloads: permitted(PAGES.workloads),
-    infrastructure: permitted(PAGES.infrastructure),
-    other: discovery.kinds.flatMap(({ plural }) => (!isBuiltIn(plural) && discovery.can('resources.read', plural) ? link(plural) : [])),
+    '': session.isTenantUser
+      ? [{ href: '/', label: t().nav.portal }, link('operations')]
+      : [{ href: '/', label: t().nav.overview }, ...view('portal', 'tenants')],
+    workloads: session.isTenantUser ? [] : permitted(PAGES.workloads),
+    infrastructure: session.isTenantUser ? [] : [...permitted(PAGES.infrastructure), ...view('capacity', 'pools')],
+    cloud: readable(KINDS.cloud),
+    catalog: readable(KINDS.catalog),
+    billing: readable(KINDS.billing),
+    other: readable(discovery.kinds.map(({ plural }) => plural).filter((plural) => !isBuiltIn(plural))),
     observability: permitted(PAGES.observability),
     reports: session.can('reports.read') ? reports : [],
-    security: permitted(PAGES.security),
+    security: [...view('flows', 'flowrules'), ...permitted(PAGES.security)],
   });
   const active = $derived(
     Object.values(groups)
@@ -44,6 +60,8 @@
       .find(({ href }) => `${route.path}/`.startsWith(`${href}/`)),
   );
   const unsilenced = $derived(alerts.firing.filter(({ alert }) => !alerts.silenceOf(alert)));
+  /** The user's choice for each collapsible group. */
+  const expanded = $state<Record<string, boolean>>({});
   let menuOpen = $state(false);
   let accountOpen = $state(false);
 
@@ -61,9 +79,18 @@
     </div>
     <nav aria-label={t().nav.menu}>
       {#each Object.entries(groups).filter(([, links]) => links.length > 0) as [group, links] (group)}
+        {@const byDefault =
+          !(group in KINDS) || (group === 'cloud' && session.isTenantUser) || links.some(({ href }) => href === active?.href)}
+        {@const open = expanded[group] ?? byDefault}
         <div role="group" aria-label={translate(t().nav, group) || undefined}>
-          {#if group}<p class="small muted" aria-hidden="true">{translate(t().nav, group)}</p>{/if}
-          {#each links as { href, label } (href)}
+          {#if group in KINDS}
+            <button class="quiet toggle small muted" type="button" aria-expanded={open} onclick={() => (expanded[group] = !open)}>
+              {translate(t().nav, group)}
+            </button>
+          {:else if group}
+            <p class="small muted" aria-hidden="true">{translate(t().nav, group)}</p>
+          {/if}
+          {#each open ? links : [] as { href, label } (href)}
             <a {href} aria-current={href === active?.href ? 'page' : undefined} onclick={() => (menuOpen = false)}>
               {label}
               {#if href === '/alerts' && unsilenced[0]}<span class="count {unsilenced[0].tone}">{unsilenced.length}</span>{/if}
@@ -99,7 +126,7 @@
     display: flex;
     gap: var(--s2);
     align-items: center;
-    padding: 6px var(--s3);
+    padding: 5px var(--s3);
     border-radius: var(--radius);
     color: var(--foreground);
     text-decoration: none;
@@ -113,9 +140,28 @@
     padding: var(--s2);
     overflow-y: auto;
   }
-  p {
-    padding: var(--s4) var(--s3) var(--s1);
+  p,
+  .toggle {
+    padding: var(--s3) var(--s3) var(--s1);
     font-weight: 600;
+  }
+  .toggle {
+    display: flex;
+    align-items: center;
+    justify-content: space-between;
+    width: 100%;
+    border: 0;
+  }
+  .toggle::after {
+    width: 6px;
+    height: 6px;
+    border: solid;
+    border-width: 0 1.5px 1.5px 0;
+    content: '';
+    transform: rotate(-45deg);
+  }
+  .toggle[aria-expanded='true']::after {
+    transform: rotate(45deg);
   }
   nav a:is(:hover, [aria-current]) {
     background: var(--accent-soft);

@@ -1,7 +1,7 @@
 <!-- A time series chart with a pointer and keyboard cursor, and drag-to-zoom. -->
 <script lang="ts">
   import type { ECharts } from 'echarts/core';
-  import { CHART_MARGIN, type ChartStyle, chartOptions } from '../../model/chart';
+  import { CHART_MARGIN, chartOptions, readStyle } from '../../model/chart';
   import { formatTime } from '../../model/format';
   import { type ChartData, axisTicks } from '../../model/series';
   import { theme } from '../../theme.svelte';
@@ -39,13 +39,6 @@
   const x = (step: number) => CHART_MARGIN.left + (step / last) * inner;
   const y = (value: number) => baseline - ((value - low) / (high - low || 1)) * (baseline - CHART_MARGIN.top);
   const timeOf = (step: number) => data.from + step * data.step;
-
-  function readStyle(element: Element): ChartStyle {
-    const style = getComputedStyle(element);
-    const color = (name: string) => style.getPropertyValue(`--${name}`).trim();
-    const all = [1, 2, 3, 4, 5, 6].map((n) => color(`series-${n}`));
-    return { text: color('muted'), grid: color('border'), font: style.fontFamily, palette: all };
-  }
 
   $effect(() => {
     const element = canvas;

@@ -7,6 +7,7 @@ export const messages = {
     approver: 'Approver',
     'application-team': 'Application team',
     member: 'Member',
+    'tenant-admin': 'Tenant administrator',
     auditor: 'Auditor',
   },
   roleDescriptions: {
@@ -14,7 +15,8 @@ export const messages = {
     operator: 'moves units and drains data centers',
     approver: 'approves operations',
     'application-team': 'configures applications',
-    member: 'views the platform status',
+    member: 'manages machines, volumes and networks in a scope',
+    'tenant-admin': 'also manages projects, environments and flow rules in a scope',
     auditor: 'has read-only access to everything',
   },
   signIn: {
@@ -101,7 +103,9 @@ export const messages = {
     create: 'Create user',
     display: 'Full name',
     roles: 'Roles',
-    scopedRoles: 'Roles scoped to a data center',
+    scopedRoles: 'Other scoped roles',
+    scopeHelp: 'Separated by spaces: operator@DC, approver@DC, member@SCOPE or tenant-admin@SCOPE.',
+    tenantScope: 'Scope: a tenant, project or environment',
     active: 'Active',
     activeWithTotp: 'Active, 2FA enabled',
     disabled: 'Disabled',

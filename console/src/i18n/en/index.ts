@@ -1,11 +1,19 @@
 /** English messages. */
 import * as access from './access';
+import * as cloud from './cloud';
 import * as common from './common';
 import * as operations from './operations';
 import * as resources from './resources';
 import * as telemetry from './telemetry';
 
-export const en = { ...common.messages, ...access.messages, ...operations.messages, ...resources.messages, ...telemetry.messages };
+export const en = {
+  ...common.messages,
+  ...access.messages,
+  ...cloud.messages,
+  ...operations.messages,
+  ...resources.messages,
+  ...telemetry.messages,
+};
 
 /** The shape of a catalog. A missing translation is a type error. */
 export type Messages = typeof en;

@@ -12,7 +12,7 @@ function describeUserChange(user: unknown, change: UserChange): string {
 
 /** Other workflows are titled by their name and target. */
 function describe({ type, params }: OperationSpec): string | undefined {
-  const { unit, to, from, dc, kind, object, moves, user, change } = params;
+  const { unit, to, from, dc, kind, object, moves, user, change, pool, member } = params;
   if (type === 'change-user') return describeUserChange(user, change as UserChange);
   const fault = kind === 'units' ? 'primary crash' : 'outage';
   return {
@@ -21,6 +21,9 @@ function describe({ type, params }: OperationSpec): string | undefined {
     'force-promote': `Force promotion of ${unit} in ${to}`,
     'request-rebuild': `Request rebuild of ${unit} in ${dc}`,
     delete: `Delete ${kind}/${object}`,
+    apply: `Apply ${kind}/${object}`,
+    'drain-member': `Drain ${member} of ${pool}`,
+    'undrain-member': `Undrain ${member} of ${pool}`,
     join: `Join a host to ${dc}`,
     drill: moves ? `Drill: move ${object} (${moves}×)` : `Drill: ${object} ${fault}`,
   }[type];
@@ -38,6 +41,11 @@ export const messages = {
     'request-rebuild': 'Rebuild standby',
     'restore-store': 'Restore control store to revision',
     'recover-store': 'Recover control store from',
+    apply: 'Apply change to',
+    undelete: 'Undelete',
+    'restore-snapshot': 'Restore snapshot',
+    'drain-member': 'Drain member',
+    'undrain-member': 'Undrain member',
   },
   /** Shown before a workflow is started or approved. Other workflows show their schema's description. */
   effects: {
@@ -67,6 +75,10 @@ export const messages = {
       'The primary is copied while it continues to serve.',
       'The old files are quarantined, and the standby restarts from the copy.',
     ],
+    undelete: ['The deletion is cancelled, and the resource keeps its data.'],
+    'restore-snapshot': ['The disk reverts to the snapshot. All later changes are lost.'],
+    'drain-member': ['The member accepts no new machines. Its machines are moved or stopped, which can interrupt them.'],
+    'undrain-member': ['The member returns to service with the machines that it had.'],
   } as Record<string, string[]>,
   events: {
     requested: 'Requested',

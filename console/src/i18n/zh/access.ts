@@ -7,6 +7,7 @@ export const messages = {
     approver: '审批员',
     'application-team': '应用团队',
     member: '成员',
+    'tenant-admin': '租户管理员',
     auditor: '审计员',
   },
   roleDescriptions: {
@@ -14,7 +15,8 @@ export const messages = {
     operator: '迁移单元、摘除数据中心流量',
     approver: '审批运维操作',
     'application-team': '配置应用',
-    member: '查看平台状态',
+    member: '管理授权范围内的云主机、云硬盘和网络',
+    'tenant-admin': '另可管理授权范围内的项目、环境和访问规则',
     auditor: '拥有全局只读权限',
   },
   signIn: {
@@ -101,7 +103,9 @@ export const messages = {
     create: '创建用户',
     display: '姓名',
     roles: '角色',
-    scopedRoles: '限定数据中心的角色',
+    scopedRoles: '其他限定范围的角色',
+    scopeHelp: '以空格分隔：operator@数据中心、approver@数据中心、member@范围 或 tenant-admin@范围。',
+    tenantScope: '授权范围：租户、项目或环境',
     active: '正常',
     activeWithTotp: '正常，已启用双因素认证',
     disabled: '已禁用',

@@ -1,6 +1,7 @@
 /** Chinese messages. */
 import type { Messages } from '../en';
 import * as access from './access';
+import * as cloud from './cloud';
 import * as common from './common';
 import * as operations from './operations';
 import * as resources from './resources';
@@ -9,6 +10,7 @@ import * as telemetry from './telemetry';
 export const zh: Messages = {
   ...common.messages,
   ...access.messages,
+  ...cloud.messages,
   ...operations.messages,
   ...resources.messages,
   ...telemetry.messages,

@@ -12,7 +12,7 @@ function describeUserChange(user: unknown, change: UserChange): string {
 
 /** Other workflows are titled by their name and target. */
 function describe({ type, params }: OperationSpec): string | undefined {
-  const { unit, to, from, dc, kind, object, moves, user, change } = params;
+  const { unit, to, from, dc, kind, object, moves, user, change, pool, member } = params;
   if (type === 'change-user') return describeUserChange(user, change as UserChange);
   const fault = kind === 'units' ? '主库崩溃' : '整体故障';
   return {
@@ -21,6 +21,9 @@ function describe({ type, params }: OperationSpec): string | undefined {
     'force-promote': `在 ${to} 强制升主 ${unit}`,
     'request-rebuild': `请求重建 ${unit} 在 ${dc} 的备库`,
     delete: `删除 ${kind}/${object}`,
+    apply: `变更 ${kind}/${object}`,
+    'drain-member': `排空 ${pool} 的节点 ${member}`,
+    'undrain-member': `恢复 ${pool} 的节点 ${member}`,
     join: `主机加入 ${dc}`,
     drill: moves ? `演练：迁移 ${object} ${moves} 次` : `演练：${object} ${fault}`,
   }[type];
@@ -38,6 +41,11 @@ export const messages = {
     'request-rebuild': '重建备库',
     'restore-store': '恢复控制平面存储至修订版本',
     'recover-store': '重建控制平面存储，来源',
+    apply: '变更',
+    undelete: '撤销删除',
+    'restore-snapshot': '回滚快照',
+    'drain-member': '排空节点',
+    'undrain-member': '恢复节点',
   },
   /** Shown before a workflow is started or approved. Other workflows show their schema's description. */
   effects: {
@@ -64,6 +72,10 @@ export const messages = {
       '在线复制主库数据，主库继续提供服务。',
       '隔离旧文件，备库使用新数据重新启动。',
     ],
+    undelete: ['撤销删除，资源及其数据保持不变。'],
+    'restore-snapshot': ['磁盘回滚至该快照，快照之后的所有变更将丢失。'],
+    'drain-member': ['该节点不再接收新的云主机；其上的云主机将被迁移或关机，业务可能中断。'],
+    'undrain-member': ['该节点恢复服务，原有云主机迁回。'],
   } as Record<string, string[]>,
   events: {
     requested: '已申请',

@@ -1,0 +1,113 @@
+/** Browser test of the tenant portal, capacity and flow matrix, which needs no Incus. `platform.mjs` runs it. */
+import assert from 'node:assert/strict';
+import { actions } from './support/actions.mjs';
+
+const PRICES = { cpu: '0.12', memory: '0.04', storage: '0.0007', instance: '0.35', database: '0.90' };
+
+/** Specs by path, in the order of their references. */
+const RESOURCES = {
+  'flavors/small': { cpu: 1, memory_mib: 256, disk_gib: 1 },
+  'images/busybox': {},
+  'zones/dev-test': { approval: false, flavors: ['small'], images: ['busybox'] },
+  'zones/dmz': { approval: true, flavors: ['small'], images: ['busybox'] },
+  'pricelists/standard-2025': { effective_from: '2025-01-01T00:00:00+08:00', currency: 'CNY', prices: PRICES },
+  'tenants/leshan': { display: 'Leshan Credit Union', quota: { cpu: 8 }, budget: '5000.00' },
+  'tenants/yibin': {},
+  'projects/leshan-loans': {},
+  'projects/yibin-mobile': {},
+  'environments/leshan-loans-dev': { zone: 'dev-test' },
+  'environments/leshan-loans-edge': { zone: 'dmz' },
+  'environments/yibin-mobile-dev': { zone: 'dev-test' },
+  'flowrules/leshan-loans-edge-web': { from: 'leshan-loans-dev', to: 'leshan-loans-edge', ports: [443], reason: 'Smoke tests' },
+};
+
+export function cloudScenario(page, checkPage) {
+  const { button, link, heading, navigate, signIn, setPassword, signOut } = actions(page);
+  const dialog = page.getByRole('dialog');
+  let password;
+
+  /** Runs as an administrator, before there is an approver. */
+  const setup = {
+    async 'creates tenants and a tenant administrator'() {
+      for (const resource of Object.entries(RESOURCES)) {
+        const [status, body] = await page.evaluate(async ([path, spec]) => {
+          const { csrf } = await (await fetch('/v1/session')).json();
+          const headers = { 'content-type': 'application/json', 'x-csrf-token': csrf };
+          const response = await fetch(`/v1/${path}`, { method: 'PUT', headers, body: JSON.stringify({ spec }) });
+          return [response.status, await response.text()];
+        }, resource);
+        assert([200, 201].includes(status), body);
+      }
+      await navigate('Users');
+      await button('Create user…').click();
+      await page.getByLabel('Username', { exact: true }).fill('chen');
+      await page.getByRole('checkbox', { name: /^Tenant administrator/ }).check();
+      await page.getByLabel('Scope: a tenant').fill('leshan');
+      await button('Save').click();
+      password = await dialog.locator('code').textContent();
+      await button('Close').click();
+      await page.getByText('Tenant administrator (leshan)').waitFor();
+    },
+  };
+
+  /** Starts with a member of staff signed in. */
+  const steps = (staff) => ({
+    async 'explains that there are no pools'() {
+      await navigate('Capacity');
+      await page.getByText('make up MANIFEST=examples/cloud.yaml').waitFor();
+      await checkPage('capacity');
+    },
+
+    async 'shows the flow matrix and checks a connection'() {
+      await navigate('Flow matrix');
+      await page.getByRole('row', { name: /^dev-test Only within an environment TCP 443/ }).waitFor();
+      await page.getByRole('row', { name: /^leshan-loans-dev .*Allowed TCP 443/ }).waitFor();
+      await page.getByLabel('Source').fill('leshan-loans-dev');
+      await page.getByLabel('Destination').fill('leshan-loans-edge');
+      for (const [port, verdict] of Object.entries({ 22: 'Denied', 443: 'Allowed' })) {
+        await page.getByLabel('Port', { exact: true }).fill(port);
+        await button('Check').click();
+        await page.getByRole('status').getByText(verdict, { exact: true }).waitFor();
+      }
+      await checkPage('flow-matrix');
+      await navigate('Overview');
+      await signOut(staff);
+    },
+
+    async 'shows a tenant’s user only their tenant'() {
+      await signIn('chen', password);
+      await setPassword('chen');
+      await heading('Leshan Credit Union').waitFor();
+      await page.goto('/portal?scope=yibin');
+      await link('leshan-loans-dev').waitFor();
+      await page.getByText('0.00 / 5,000.00 CNY').waitFor();
+      assert.doesNotMatch(await page.locator('body').innerText(), /yibin|Capacity|Pools|Units|Alerts/);
+      await checkPage('portal');
+      const [download] = await Promise.all([page.waitForEvent('download'), link('Download FOCUS CSV').click()]);
+      assert.equal(await download.failure(), null);
+    },
+
+    async 'estimates the cost of a machine'() {
+      await button('Create machine…').click();
+      await dialog.getByText('0.1307 CNY per hour, 95.41 CNY per month').waitFor();
+      await dialog.getByLabel('Environment').selectOption('leshan-loans-edge');
+      await dialog.getByText('take effect after approval').waitFor();
+      await checkPage('create-machine');
+      await button('Cancel').click();
+    },
+
+    async 'requests an environment that needs approval'() {
+      await button('Create environment…').click();
+      await dialog.getByLabel('Name').fill('web');
+      await dialog.getByLabel('Zone').selectOption('dmz');
+      await button('Create environment').click();
+      await heading('Apply environments/leshan-loans-web').waitFor();
+      await page.locator('pre:visible', { hasText: 'zone: dmz' }).waitFor();
+      await checkPage('apply-operation');
+      await button('Withdraw').click();
+      await page.locator('.page-header').getByText('Failed').waitFor();
+    },
+  });
+
+  return { setup, steps };
+}

@@ -1,0 +1,37 @@
+/** Requests for the cloud's resources and cost estimates. */
+import type { Resource } from '../model/resource';
+import type { Environment, Estimate, Flavor, FlowRule, Image, Invoice, Machine, Pool, Project, Template, Tenant, Zone } from './generated';
+import { getOptional } from './http';
+import { listResources, putResource } from './resources';
+import { session } from './session.svelte';
+
+export const CLOUD_POLL_MS = 5_000;
+
+interface Kinds {
+  tenants: Tenant;
+  projects: Project;
+  environments: Environment;
+  machines: Machine;
+  zones: Zone;
+  flavors: Flavor;
+  images: Image;
+  templates: Template;
+  pools: Pool;
+  flowrules: FlowRule;
+  invoices: Invoice;
+}
+
+export type Lists<Plural extends keyof Kinds> = { [P in Plural]: Kinds[P][] };
+
+/** Lists several kinds. The server omits what the user cannot read. */
+export async function listKinds<Plural extends keyof Kinds>(...plurals: Plural[]): Promise<Lists<Plural>> {
+  return Object.fromEntries(await Promise.all(plurals.map(async (plural) => [plural, await listResources(plural)])));
+}
+
+/** Returns the new resource, or the operation that awaits approval. */
+export const createResource = (plural: string, name: string, spec: unknown): Promise<Resource> =>
+  putResource(plural, { metadata: { name }, spec }, undefined, false);
+
+/** The price of a running machine; `null` without a price list or the permission to read costs. */
+export const getEstimate = async (flavor: string) =>
+  session.can('billing.read') ? getOptional<Estimate>(`/v1/billing/estimate?${new URLSearchParams({ flavor })}`) : null;

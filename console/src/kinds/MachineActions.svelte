@@ -1,0 +1,80 @@
+<!-- Toolbar buttons of a machine: start or stop, resize, run a command, and take a snapshot. -->
+<script lang="ts">
+  import { type Lists, createResource, listKinds } from '../api/cloud';
+  import { discovery } from '../api/discovery.svelte';
+  import type { Machine } from '../api/generated';
+  import { apiPath, get } from '../api/http';
+  import { Query } from '../api/request.svelte';
+  import { putResource } from '../api/resources';
+  import CommandDialog from '../components/cloud/CommandDialog.svelte';
+  import FlavorSelect from '../components/cloud/FlavorSelect.svelte';
+  import NameInput from '../components/cloud/NameInput.svelte';
+  import ActionButton from '../components/ui/ActionButton.svelte';
+  import ErrorMessage from '../components/ui/ErrorMessage.svelte';
+  import FormDialog from '../components/ui/FormDialog.svelte';
+  import { t } from '../i18n/index.svelte';
+  import { type Resource, toDraft } from '../model/resource';
+  import { resultPath } from '../model/routes';
+  import { environmentOf } from '../model/tenancy';
+  import { navigate } from '../router.svelte';
+
+  let { resource }: { resource: Resource } = $props();
+
+  const { metadata, spec, status } = $derived(resource as Machine);
+  const writable = $derived(discovery.can('resources.write', 'machines'));
+  const verb = $derived(spec.power === 'stopped' ? 'start' : 'stop');
+  const catalog = new Query<Lists<'zones' | 'flavors'>>();
+  const zone = $derived(catalog.value?.zones.find((zone) => zone.metadata.name === metadata.labels?.['zone']));
+  let flavor = $state('');
+  let snapshot = $state('');
+
+  void catalog.load(() => listKinds('zones', 'flavors'));
+
+  /** Reads the machine again, because status updates also change its revision. */
+  async function update(change: Partial<Machine['spec']>) {
+    const current = await get<Machine>(apiPath('machines', metadata.name));
+    const draft = { ...toDraft(current), spec: { ...current.spec, ...change } };
+    navigate(resultPath('machines', await putResource('machines', draft, current, false)));
+  }
+
+  async function takeSnapshot() {
+    const name = `${environmentOf(metadata.name)}-${snapshot}`;
+    navigate(resultPath('snapshots', await createResource('snapshots', name, { machine: metadata.name })));
+  }
+</script>
+
+<ActionButton label={t().cloud[verb]} permission={writable}>
+  {#snippet dialog(onclose)}
+    <FormDialog
+      title="{t().cloud[verb]} {metadata.name}"
+      submitLabel={t().cloud[verb]}
+      effects={[t().cloud.effects[verb]]}
+      onsubmit={() => update({ power: verb === 'start' ? 'running' : 'stopped' })}
+      {onclose}
+    />
+  {/snippet}
+</ActionButton>
+<ActionButton label={t().cloud.resize} permission={writable}>
+  {#snippet dialog(onclose)}
+    <FormDialog
+      title={t().cloud.resize}
+      effects={[t().cloud.effects.resize(spec.flavor)]}
+      disabled={!flavor || flavor === spec.flavor}
+      onsubmit={() => update({ flavor })}
+      {onclose}
+    >
+      <ErrorMessage problem={catalog.problem} />
+      <FlavorSelect {zone} flavors={catalog.value?.flavors ?? []} bind:value={() => flavor || spec.flavor, (value) => (flavor = value)} />
+    </FormDialog>
+  {/snippet}
+</ActionButton>
+<ActionButton label={t().cloud.exec} permission="machines.exec" blocked={status.state !== 'running' && t().cloud.notRunning}>
+  {#snippet dialog(onclose)}<CommandDialog name={metadata.name} {onclose} />{/snippet}
+</ActionButton>
+<ActionButton label={t().cloud.snapshot} permission={discovery.can('resources.write', 'snapshots')}>
+  {#snippet dialog(onclose)}
+    <FormDialog title={t().cloud.snapshot} effects={[t().cloud.effects.snapshot]} onsubmit={takeSnapshot} {onclose}>
+      <NameInput parent={environmentOf(metadata.name)} bind:value={snapshot} />
+    </FormDialog>
+  {/snippet}
+</ActionButton>

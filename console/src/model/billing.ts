@@ -1,0 +1,51 @@
+/** Exact arithmetic on decimal strings, and the chart of daily costs. */
+import type { CostReport } from '../api/generated';
+import type { ChartStyle } from './chart';
+
+export const METERS = ['cpu', 'memory', 'storage', 'instance', 'database'] as const;
+
+/** More decimal places than the server sends. */
+const SCALE = 24;
+
+function parse(amount: string): bigint {
+  const [whole = '', fraction = ''] = amount.split('.');
+  return BigInt(whole + fraction.padEnd(SCALE, '0').slice(0, SCALE));
+}
+
+export const compareAmounts = (a: string, b: string) => Math.sign(Number(parse(a) - parse(b)));
+
+/** Rounds half away from zero, and groups thousands: `1,234.50`. */
+export function formatAmount(amount: string, places = 2): string {
+  const [step, unit] = [10n ** BigInt(SCALE - places), 10n ** BigInt(places)];
+  const rounded = (parse(amount.replace('-', '')) + step / 2n) / step;
+  const sign = amount.startsWith('-') && rounded > 0n ? '-' : '';
+  return `${sign}${(rounded / unit).toLocaleString('en')}.${String(rounded % unit).padStart(places, '0')}`;
+}
+
+export const formatMoney = (amount: string, currency: string, places = 2) => `${formatAmount(amount, places)} ${currency}`.trim();
+
+/** The days of the report's month. Billing uses UTC+8. */
+export function daysOfMonth(from: string): string[] {
+  const first = Date.parse(from) + 8 * 3_600_000;
+  const days = Array.from({ length: 31 }, (_, day) => new Date(first + day * 86_400_000).toISOString().slice(0, 10));
+  return days.filter((day) => day.slice(0, 7) === days[0]!.slice(0, 7));
+}
+
+/** One bar per day, stacked by meter. */
+export function costChartOptions(report: Pick<CostReport, 'from' | 'days'>, style: ChartStyle) {
+  const days = daysOfMonth(report.from);
+  const axisLabel = { color: style.text, fontFamily: style.font, fontSize: 11 };
+  return {
+    animation: false,
+    grid: { left: 44, right: 8, top: 8, bottom: 20 },
+    xAxis: { type: 'category', data: days.map((day) => day.slice(5)), axisLine: { show: false }, axisTick: { show: false }, axisLabel },
+    yAxis: { type: 'value', splitNumber: 3, splitLine: { lineStyle: { color: style.grid } }, axisLabel },
+    series: METERS.map((meter, index) => ({
+      type: 'bar',
+      stack: 'cost',
+      silent: true,
+      color: style.palette[index],
+      data: days.map((day) => Number(report.days[day]?.[meter] ?? 0)),
+    })),
+  };
+}

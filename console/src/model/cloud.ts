@@ -1,0 +1,59 @@
+/** The state of provisioned resources, pool capacity and the flow matrix. */
+import type { Condition, Environment, FlowRule, Pool } from '../api/generated';
+import { environmentOf } from './tenancy';
+import type { Tone } from './unit';
+
+/** The kinds whose deletion can be cancelled within their zone's retention period. */
+export const RESTORABLE = ['environments', 'machines', 'volumes', 'snapshots', 'networks'];
+
+export const PROVISION_TONES = {
+  pending: 'warning',
+  running: 'ok',
+  stopped: 'warning',
+  available: 'ok',
+  deleted: 'warning',
+  failed: 'critical',
+  unknown: 'warning',
+} satisfies Record<string, Tone>;
+
+export const MEMBER_TONES = { online: 'ok', draining: 'warning', drained: 'warning', offline: 'critical' } satisfies Record<string, Tone>;
+
+export const DIMENSIONS = ['cpu', 'memory_mib', 'storage_gib'] as const;
+
+export const readyCondition = (status: { conditions?: Condition[] }) => status.conditions?.find(({ type }) => type === 'Ready');
+
+/** Otherwise its status holds only the last observation, if any. */
+export const isObserved = (pool: Pool) => readyCondition(pool.status)?.status === 'True';
+
+/** Sums the pools of each zone and data center. The capacity is `null` if that of one pool is unknown. */
+export function capacityBySite(pools: Pool[]) {
+  const siteOf = ({ spec }: Pool) => `${spec.zone} ${spec.data_center}`;
+  return [...new Set(pools.map(siteOf))].sort().map((site) => {
+    const members = pools.filter((pool) => siteOf(pool) === site);
+    const usage = DIMENSIONS.map((dimension) => {
+      const sum = (part: 'allocated' | 'capacity') => members.reduce((total, { status }) => total + (status[part]?.[dimension] ?? 0), 0);
+      return { dimension, allocated: sum('allocated'), capacity: members.every(isObserved) ? sum('capacity') : null };
+    });
+    return { zone: members[0]!.spec.zone, dc: members[0]!.spec.data_center, usage };
+  });
+}
+
+/**
+ * Omits the rules whose source or destination was deleted, or whose source was replaced by a namesake.
+ * Unless `environments` is complete, a missing source may be one that the user cannot read.
+ */
+export function activeRules(rules: FlowRule[], environments: Environment[], complete: boolean): FlowRule[] {
+  const byName = new Map(environments.map(({ metadata }) => [metadata.name, metadata]));
+  return rules.filter(({ spec, status }) => {
+    const [source, destination] = [spec.from, spec.to].map((name) => byName.get(environmentOf(name)));
+    return !destination?.deleted_at && (source ? !source.deleted_at && source.uid === status.from_uid : !complete);
+  });
+}
+
+/** The rules in one cell of a flow matrix. */
+export const rulesBetween = (rules: FlowRule[], level: 'zones' | 'environments', from: string, to: string) =>
+  rules.filter(({ spec, status }) =>
+    level === 'zones'
+      ? status.from_zone === from && status.to_zone === to
+      : environmentOf(spec.from) === from && environmentOf(spec.to) === to,
+  );
