@@ -55,7 +55,7 @@ class Dujiang:
         return done.stdout
 
     def up(self):
-        """Starts everything; returns the seconds until the first payment was temporary."""
+        """Starts everything; returns the seconds until the first payment has succeeded."""
         started_at = time.monotonic()
         self.summary = json.loads(self.run("up", "--filename", str(self._manifest), "--detach", "-o", "json"))
         return time.monotonic() - started_at

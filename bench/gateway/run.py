@@ -2,7 +2,7 @@
 """Compares the gateway with HAProxy in alternating runs with the same threads, upstream and requests.
 
 Both route by CRC-32 of the x-customer header, serve plain HTTP and use mutual TLS upstream. Prints throughput, p99 latency,
-CPU time per request (the minimum noisy measurement) and the ratios of the medians. Needs haproxy, wrk and cargo.
+CPU time per request (the least noisy measurement) and the ratios of the medians. Needs haproxy and wrk.
 
     bench/gateway/run.py [--runs 5] [--seconds 5] [--threads 2] [--connections 64] [--json FILE]
 """
@@ -78,10 +78,8 @@ def wait_for(port):
     sys.exit(f"nothing listens on port {port}")
 
 
-def build():
-    """Builds the gateway and the upstream, and returns their directory."""
-    command = ["cargo", "build", "--release", "-p", "dujiang-gateway", "--examples"]
-    subprocess.run(command, cwd=ROOT, check=True)
+def examples():
+    """Returns the directory of the gateway and the upstream, which `make bench` builds."""
     target = pathlib.Path(os.environ.get("CARGO_TARGET_DIR", ROOT / "target"))
     return target / "release" / "examples"
 
@@ -135,7 +133,7 @@ def main():
     parser.add_argument("--connections", type=int, default=64)
     parser.add_argument("--json", help="write all measurements to this file")
     options = parser.parse_args()
-    programs = build()
+    programs = examples()
     with tempfile.TemporaryDirectory() as directory:
         directory = pathlib.Path(directory)
         instance, gateway, haproxy = free_port(), free_port(), free_port()
