@@ -38,15 +38,17 @@ fn isolated_primary_stops_before_promotion() {
         environment.units.retain(|name, _| *name == unit);
         let options = Options { retry: SHORT, ..Options::new(environment, journal.clone(), RATE, 2) };
         let (stop, stopped) = tokio::sync::oneshot::channel();
+        let (start, started) = tokio::sync::oneshot::channel();
         let local = lab.inside(network, move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
             runtime.block_on(async {
                 let load = workload::start(&options, 20, MIX.parse().unwrap()).await.unwrap();
+                start.send(()).unwrap();
                 stopped.await.unwrap();
                 load.stop().await.unwrap();
             });
         });
-        tokio::time::sleep(Duration::from_secs(3)).await;
+        started.await.unwrap();
         let cut = Timestamp::now();
         lab.isolate(network);
         let client = cluster.control().unwrap();

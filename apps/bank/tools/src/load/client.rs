@@ -123,7 +123,7 @@ impl Client {
     }
 
     /// A client with the same journal and its own connections.
-    pub(super) fn fork(&self, retry: RetryPolicy) -> Result<Self, Failure> {
+    pub(crate) fn fork(&self, retry: RetryPolicy) -> Result<Self, Failure> {
         Self::new(&self.environment, self.journal.clone(), retry)
     }
 

@@ -6,7 +6,7 @@ use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
 use super::generator::BankGenerator;
 use super::mix::Mix;
-use crate::load::{Client, Load, Options};
+use crate::load::{Client, Load, Options, RetryPolicy};
 use crate::request::Request;
 
 const CONCURRENCY: usize = 16;
@@ -20,11 +20,13 @@ const OVERDRAFT_EVERY: usize = 5;
 /// Opens about `accounts` accounts, at least two per unit, and starts sending `mix`.
 pub async fn start(options: &Options, accounts: u32, mix: Mix) -> Result<Load<Request>, Failure> {
     let client = options.client()?;
+    // The setup must succeed even if the load's clients give up early.
+    let setup = client.fork(RetryPolicy::default())?;
     let per_unit = (accounts as usize).div_ceil(options.environment.units.len()).max(2);
     let mut accounts = Vec::new();
     for customers in client.routing_keys(&options.run, per_unit) {
         let openings =
-            customers.into_iter().enumerate().map(|(index, customer)| open_funded(&client, index, customer));
+            customers.into_iter().enumerate().map(|(index, customer)| open_funded(&setup, index, customer));
         accounts.push(stream::iter(openings).buffered(CONCURRENCY).try_collect().await?);
     }
     Ok(Load::spawn(options, client, BankGenerator::new(options.seed, mix, accounts)))

@@ -24,6 +24,15 @@ async fn converge_volume(
     let incus = ctx.engine(&status.pool)?;
     let (path, size) =
         (format!("{}/{}", incus.volumes(), volume.name()), format!("{}GiB", volume.spec.size_gib));
+    // Without `security.shifted`, a snapshot is unreadable in a container with another ID map.
+    let config = json!({UID_KEY: volume.metadata.uid, "size": size, "security.shifted": "true"});
+    // A move between members drops the volume's configuration, including its UID.
+    if status.provisioned.is_some()
+        && ctx.is_clustered(&status.pool)
+        && incus.find(&path).await?.is_some_and(|actual| actual["config"][UID_KEY].is_null())
+    {
+        incus.run(Method::PATCH, &path, &json!({"config": config})).await?;
+    }
     let found = find_owned(&incus, &path, &volume.metadata).await?;
     let waiting = |state, reason: &str| Ok(Progress::Waiting(state, reason.to_owned()));
     if ctx.is_purgeable(&volume.metadata, status) {
@@ -37,12 +46,10 @@ async fn converge_volume(
     let member = machine
         .and_then(|machine| machine.status.member.as_deref())
         .filter(|_| ctx.is_clustered(&status.pool));
-    let mut actual = if let Some(actual) = found {
+    let actual = if let Some(actual) = found {
         actual
     } else {
         require_new(status)?;
-        // Without `security.shifted`, a snapshot is unreadable in a container with another ID map.
-        let config = json!({UID_KEY: volume.metadata.uid, "size": size, "security.shifted": "true"});
         let body = json!({"name": volume.name(), "content_type": "filesystem", "config": config});
         incus.run(Method::POST, &format!("{}{}", incus.volumes(), target(member)), &body).await?;
         incus.get(&path).await?
@@ -54,9 +61,14 @@ async fn converge_volume(
     let is_unused = actual["used_by"].as_array().is_none_or(Vec::is_empty);
     let location = text(&actual["location"]).to_owned();
     if is_unused && !location.is_empty() && member.is_some_and(|member| member != location) {
-        let body = json!({"name": volume.name(), "source": {"location": location}});
+        let body = json!({
+            "name": volume.name(),
+            "pool": incus.spec.storage_pool,
+            "migration": true,
+            "source": {"location": location},
+        });
         incus.run(Method::POST, &format!("{path}{}", target(member)), &body).await?;
-        actual = incus.get(&path).await?;
+        return waiting(ProvisionState::Available, "moving to the machine's host");
     }
     // A volume in remote storage has no location, and is local to every member.
     status.member =
