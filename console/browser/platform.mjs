@@ -231,7 +231,11 @@ const steps = {
       await query.pressSequentially(typed);
       await completions.getByRole('option', { name: completion, exact: true }).click();
     }
-    await query.pressSequentially('"}');
+    assert.match(await query.textContent(), /\{dc="chengdu-1/);
+    // A completion that was computed before the last keystroke leaves that character behind.
+    await query.press('Control+a');
+    await page.keyboard.insertText('dujiang_gateway_client_connections{dc="chengdu-1"}');
+    await query.press('Escape');
     await button('Run query').click();
     await page.getByRole('slider').waitFor();
     await page.getByLabel('Data center').selectOption('chengdu-1');

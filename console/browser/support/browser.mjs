@@ -73,6 +73,7 @@ const overflowing = (selector) =>
 
 /** Checks the current page in each theme and viewport. */
 async function checkPage(page, dir, name, problems) {
+  if (!(await page.evaluate(() => 'axe' in window))) await page.evaluate(`${axe}; undefined`);
   for (const [view, { colorScheme, width, height }] of Object.entries(VIEWS)) {
     await page.emulateMedia({ colorScheme });
     await page.setViewportSize({ width, height });
@@ -80,7 +81,9 @@ async function checkPage(page, dir, name, problems) {
     // On a phone, tables may scroll, except on the overview.
     const selector = view === 'phone' && new URL(page.url()).pathname !== '/' ? 'html' : 'html, .scroll';
     for (const wide of await page.evaluate(overflowing, selector)) problems.push(`${name} (${view}) is too wide: ${wide}`);
-    const violations = await page.evaluate(`${axe}; axe.run({ resultTypes: ['violations'] }).then((all) => all.violations)`);
+    // The dark theme changes only colors.
+    const options = { resultTypes: ['violations'], ...(view === 'dark' && { runOnly: ['color-contrast', 'link-in-text-block'] }) };
+    const violations = await page.evaluate((it) => window.axe.run(it).then((all) => all.violations), options);
     for (const { id, impact, nodes } of violations) {
       if (impact !== 'serious' && impact !== 'critical') continue;
       problems.push(`${name} (${view}) ${id}: ${nodes.map((node) => node.html).join(' ')}`);

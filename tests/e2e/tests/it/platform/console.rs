@@ -17,8 +17,9 @@ use serde_json::Value;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
 use tokio::process::Command;
 
-/// Background load in payments per second.
-const RATE: u32 = 40;
+/// Background load in payments per second. Telemetry has the lowest CPU priority, so the load must leave
+/// idle time next to the browser.
+const RATE: u32 = 6;
 
 /// Waits until `dujiang trace` shows a sampled cross-unit transfer as one complete trace.
 async fn assert_cross_unit_trace(cluster: &Cluster) {
