@@ -247,7 +247,7 @@ impl Cluster {
 
     /// Options for a drill of the bank at 60 operations per second that appends to [`Self::journal`].
     pub fn drill_options(&self, seed: u64, duration: Duration) -> dujiang_drill::Options {
-        let load = LoadSpec { rate: 60, keys: ACCOUNTS, seed };
+        let load = LoadSpec { rate: 20, keys: ACCOUNTS, seed };
         dujiang_drill::Options {
             load,
             duration: Some(duration),

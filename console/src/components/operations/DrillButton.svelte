@@ -18,7 +18,7 @@
   const text = $derived(t().drill);
   let moving = $state(false);
   let seconds = $state(15);
-  let rate = $state(60);
+  let rate = $state(20);
 
   const faults = $derived.by(() => {
     if (kind === 'units') return moving ? [text.move(object)] : [text.killPrimary(object), text.failover([object])];

@@ -52,7 +52,7 @@ pub struct LoadSpec {
 impl Default for LoadSpec {
     /// A load that leaves spare capacity on two CPUs, even in a debug build.
     fn default() -> Self {
-        Self { rate: 60, keys: 60, seed: 1 }
+        Self { rate: 20, keys: 60, seed: 1 }
     }
 }
 

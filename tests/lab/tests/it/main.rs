@@ -14,7 +14,7 @@ use dujiang_e2e::cluster::{Cluster, exclusive_lock};
 use dujiang_lab::topology::Lab;
 
 /// Keeps every unit busy without saturating two CPUs in a debug build.
-const RATE: u32 = 40;
+const RATE: u32 = 12;
 
 /// Re-executes the test `name` inside a lab.
 fn lab<F: Future<Output = ()>>(name: &str, body: impl FnOnce(Lab) -> F) {

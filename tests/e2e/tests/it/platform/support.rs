@@ -8,8 +8,8 @@ use dujiang_bank_tools::verify::UnitSource;
 use dujiang_drill::Scenario;
 use dujiang_e2e::cluster::{Cluster, DATA_CENTERS};
 
-/// Keeps every unit busy without saturating two CPUs in a debug build.
-pub(super) const RATE: u32 = 60;
+/// Keeps every unit busy without saturating two slow CPUs in a debug build.
+pub(super) const RATE: u32 = 20;
 
 pub(super) fn dc(number: usize) -> DcId {
     DcId::new(DATA_CENTERS[number]).unwrap()

@@ -103,7 +103,7 @@ enum Command {
     /// Run a sequence of drills from a file, until one fails
     #[command(after_help = "A plan:
   name: quarter
-  load: { rate: 60, keys: 60, seed: 1 }
+  load: { rate: 20, keys: 60, seed: 1 }
   steps:
     - readiness: test-promotion   # or skip-test-promotion
     - { dc-loss: chengdu-1, outage: 20s }
