@@ -72,8 +72,8 @@ impl Connector {
 
 /// An HTTP client for servers without TLS. It trusts no certificate.
 pub fn plain_http_client() -> reqwest::ClientBuilder {
-    let config = ClientConfig::builder_with_provider(crate::tls::provider())
-        .with_protocol_versions(crate::tls::VERSIONS)
+    let config = ClientConfig::builder_with_provider(crate::crypto::provider())
+        .with_protocol_versions(crate::crypto::VERSIONS)
         .expect("the provider has the suites of TLS 1.3")
         .with_root_certificates(RootCertStore::empty())
         .with_no_client_auth();
@@ -87,7 +87,7 @@ pub fn anonymous_http_client(ca_certificates: &str) -> Result<reqwest::ClientBui
 }
 
 fn anonymous_config(ca_certificates: &str) -> Result<ClientConfig, Error> {
-    Ok(ClientConfig::builder_with_provider(crate::tls::provider())
+    Ok(ClientConfig::builder_with_provider(crate::crypto::provider())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots(ca_certificates)?)
         .with_no_client_auth())
@@ -109,7 +109,7 @@ fn roots(ca_certificates: &str) -> Result<RootCertStore, Error> {
 /// without a CA it supports only plain HTTP.
 pub fn external_http_client(identity: &Identity, ca: Option<&str>) -> Result<reqwest::ClientBuilder, Error> {
     let roots = ca.map_or_else(|| Ok(RootCertStore::empty()), roots)?;
-    let config = ClientConfig::builder_with_provider(crate::tls::provider())
+    let config = ClientConfig::builder_with_provider(crate::crypto::provider())
         .with_safe_default_protocol_versions()?
         .with_root_certificates(roots)
         .with_client_cert_resolver(identity.client_resolver());

@@ -11,8 +11,8 @@ use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, SignatureScheme};
 
+use crate::crypto::{VERSIONS, provider};
 use crate::error::Error;
-use crate::tls::{VERSIONS, provider};
 
 const KEY_MARKER: &str = "-----BEGIN PRIVATE KEY";
 

@@ -10,6 +10,7 @@ mod allowed_peers;
 mod bundle;
 mod ca;
 mod clients;
+mod crypto;
 mod engine;
 mod error;
 mod etcd;

@@ -41,7 +41,7 @@ impl ServerCertificate {
             }
             other => invalid(format!("the key cannot be read: {other}")),
         })?;
-        let certified = CertifiedKey::from_der(chain, key, &crate::tls::provider());
+        let certified = CertifiedKey::from_der(chain, key, &crate::crypto::provider());
         let certified = certified.map_err(|error| match error {
             rustls::Error::InconsistentKeys(InconsistentKeys::KeyMismatch) => {
                 invalid("the key does not belong to the first certificate".to_owned())
@@ -129,7 +129,7 @@ impl PublicAcceptor {
     pub fn new() -> Result<Self, Error> {
         let resolver = Arc::new(SniResolver::default());
         // TLS 1.2 is for older browsers.
-        let mut config = ServerConfig::builder_with_provider(crate::tls::provider())
+        let mut config = ServerConfig::builder_with_provider(crate::crypto::provider())
             .with_protocol_versions(&[&rustls::version::TLS13, &rustls::version::TLS12])?
             .with_no_client_auth()
             .with_cert_resolver(Arc::clone(&resolver) as Arc<dyn ResolvesServerCert>);
@@ -176,7 +176,7 @@ mod tests {
         for version in [&rustls::version::TLS12, &rustls::version::TLS13] {
             let mut roots = RootCertStore::empty();
             roots.add(CertificateDer::from_pem_slice(certificate.as_bytes()).unwrap()).unwrap();
-            let config = ClientConfig::builder_with_provider(crate::tls::provider());
+            let config = ClientConfig::builder_with_provider(crate::crypto::provider());
             let config = config.with_protocol_versions(&[version]).unwrap().with_root_certificates(roots);
             let mut config = config.with_no_client_auth();
             config.alpn_protocols = [&b"h2"[..], b"http/1.1"].map(<[u8]>::to_vec).to_vec();

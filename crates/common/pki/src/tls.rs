@@ -14,15 +14,10 @@ use rustls::{
 
 use crate::allowed_peers::AllowedPeers;
 use crate::bundle::CertificateInfo;
+use crate::crypto::{VERSIONS, provider};
 use crate::error::Error;
 use crate::identity::Identity;
 use crate::spiffe::SpiffeId;
-
-pub(crate) const VERSIONS: &[&rustls::SupportedProtocolVersion] = &[&rustls::version::TLS13];
-
-pub(crate) fn provider() -> Arc<CryptoProvider> {
-    Arc::new(rustls::crypto::ring::default_provider())
-}
 
 /// Server configuration. Resumption is disabled so that every connection presents a currently valid
 /// certificate.
