@@ -277,6 +277,9 @@ fn incus_enforces_flow_rules() {
         let (gateway, port) =
             (format!("{}.1", web_ip.rsplit_once('.').unwrap().0), listener.local_addr().unwrap().port());
         assert!(!cloud.connects(WEB, &gateway, port).await && !cloud.connects(WEB, "10.200.0.1", 8443).await);
+        let lookup =
+            cloud.shell(other, &format!("timeout 5 nslookup {web_ip} {gateway} || true")).await.unwrap();
+        assert!(!lookup.contains(WEB), "{lookup}");
         cloud.machine(WEB, "small", "stopped").await;
         let forge = format!(
             "killall udhcpc; ip address flush eth0; ip address add {web_ip}/24 dev eth0; ip route add default via {gateway}"

@@ -101,8 +101,9 @@ fn bridge_config(incus: &Incus, network: &Object<NetworkSpec>) -> incus::Result<
         "ipv4.address": format!("{}/{}", flow::gateway(subnet), subnet.prefix_len()),
         "ipv4.nat": "false",
         "ipv6.address": "none",
-        // DNS forwarding would bypass the ACL, and another member's DHCP server must not offer addresses.
-        "raw.dnsmasq": "no-resolv\ndhcp-ignore=tag:!known",
+        // Incus exempts DNS from ACLs, so a resolver would tell other tenants the names of this network's machines.
+        // Another member's DHCP server must not offer addresses.
+        "raw.dnsmasq": "port=0\ndhcp-ignore=tag:!known",
         "security.acls": bridge_name(&network.metadata),
         "security.acls.default.ingress.action": "reject",
         "security.acls.default.egress.action": "reject",
