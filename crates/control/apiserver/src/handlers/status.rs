@@ -67,10 +67,16 @@ async fn visibility(app: &App, caller: &Caller) -> Visibility {
     authz::visibility(app, caller, OperationSpec::PLURAL).await.unwrap_or(Visibility::Scopes(Vec::new()))
 }
 
-/// The status without anything that names another tenant's resources.
+/// The status without other tenants' resources and, for a tenant's user, without the platform's processes and units.
 fn status_for(app: &App, visibility: &Visibility) -> Status {
     let is_visible = |key: &str| owned_name(&app.kinds, key).is_none_or(|name| visibility.includes(name));
     let mut status = status::status(app);
+    if matches!(visibility, Visibility::Scopes(scopes) if !scopes.is_empty()) {
+        status.units.clear();
+        status.agents.clear();
+        status.gateways.clear();
+        status.store = None;
+    }
     status.unreadable.retain(|key, _| is_visible(key));
     status.operations.retain(|operation| {
         let target = &operation.spec.target;

@@ -103,6 +103,11 @@ async fn tenant_sees_nothing_of_another() {
             "{path}: {body}"
         );
     }
+    let (_, status) = send(&li, Method::GET, "/v1/status", &json!({})).await;
+    assert!(
+        ["units", "agents", "gateways"].iter().all(|it| status.contains(&format!("\"{it}\":{{}}"))),
+        "{status}"
+    );
     for path in [
         "units",
         "pools",
