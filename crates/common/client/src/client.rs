@@ -1,4 +1,4 @@
-//! The client's endpoints and credentials.
+//! The control plane `Client`: its construction, authentication and endpoint failover.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};

@@ -1,5 +1,5 @@
-//! Recovers a unit whose record may be stale: restored from a backup, or from a store that lost its last
-//! writes.
+//! Detects a stale unit record, after a restore or lost store writes, and recovers its epoch and primary from
+//! the agents' reports.
 //!
 //! The claims, home and epoch of such a record cannot be trusted. The agents are authoritative: each persists
 //! the highest epoch that it acted on, and promotes only under that epoch.
@@ -8,7 +8,7 @@
 //! *all* replicas report, an election starts two epochs above the highest one reported; one above could
 //! collide with a lost promotion that reached no agent. The election proves a single claim: every
 //! acknowledged commit is on one of the replicas, or on the primary of that highest epoch. No commit
-//! acknowledged since the backup is lost.
+//! acknowledged since the backup is lost, unless an operator forces a promotion before all replicas report.
 
 use dujiang_api::operation::{Failover, OperationState};
 use dujiang_api::report::{DataState, ReplicaReport, ReplicaState};

@@ -1,4 +1,4 @@
-//! Schema definition of `camt.053.001.08`.
+//! The supported subset of the ISO 20022 `camt.053.001.08` (bank statement) schema.
 
 use crate::messages::common::{
     ACCOUNT, ACCOUNT_ID, AGENT, CODED, COUNT, DATE, DATE_TIME, ID, PARTY, REMITTANCE, SUM,
