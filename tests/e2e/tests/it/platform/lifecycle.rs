@@ -16,7 +16,7 @@ use super::support::{RATE, assert_clean, cluster};
 async fn data_survives_stop_and_kill() {
     let cluster = cluster().await;
     let load = cluster.load(RATE, Mix::default(), 1).await.unwrap();
-    tokio::time::sleep(Duration::from_secs(3)).await;
+    tokio::time::sleep(Duration::from_secs(9)).await;
     let summary = load.stop().await.unwrap();
     assert_eq!((summary.total.unknown, summary.total.failed_requests), (0, 0), "{summary:#?}");
     let before = cluster.verify().await.unwrap();
@@ -43,7 +43,7 @@ async fn data_survives_stop_and_kill() {
     cluster.up().await.unwrap();
     cluster.wait_healthy().await.unwrap();
     let load = cluster.load(RATE, Mix::default(), 2).await.unwrap();
-    tokio::time::sleep(Duration::from_secs(2)).await;
+    tokio::time::sleep(Duration::from_secs(6)).await;
     load.stop().await.unwrap();
     assert_clean(&cluster.verify().await.unwrap(), 200);
     // Purging a crashed platform must release PostgreSQL's shared memory.
