@@ -364,8 +364,8 @@ tests:
   - name: pool and budget
     interval: 1m
     input_series:
-      - { series: 'dujiang_control_pool_ready{name="down"}', values: "0x10" }
-      - { series: 'dujiang_control_pool_ready{name="up"}', values: "1x10" }
+      - { series: 'dujiang_control_pool_ready{name="down",zone="dmz"}', values: "0x10" }
+      - { series: 'dujiang_control_pool_ready{name="up",zone="dmz"}', values: "1x10" }
       - { series: 'dujiang_control_tenant_cost{name="over"}', values: "110x10" }
       - { series: 'dujiang_control_tenant_budget{name="over"}', values: "100x10" }
       - { series: 'dujiang_control_tenant_cost{name="under"}', values: "90x10" }
