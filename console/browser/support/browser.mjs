@@ -81,9 +81,7 @@ async function checkPage(page, dir, name, problems) {
     // On a phone, tables may scroll, except on the overview.
     const selector = view === 'phone' && new URL(page.url()).pathname !== '/' ? 'html' : 'html, .scroll';
     for (const wide of await page.evaluate(overflowing, selector)) problems.push(`${name} (${view}) is too wide: ${wide}`);
-    // The dark theme changes only colors.
-    const options = { resultTypes: ['violations'], ...(view === 'dark' && { runOnly: ['color-contrast', 'link-in-text-block'] }) };
-    const violations = await page.evaluate((it) => window.axe.run(it).then((all) => all.violations), options);
+    const violations = await page.evaluate(() => window.axe.run({ resultTypes: ['violations'] }).then((all) => all.violations));
     for (const { id, impact, nodes } of violations) {
       if (impact !== 'serious' && impact !== 'critical') continue;
       problems.push(`${name} (${view}) ${id}: ${nodes.map((node) => node.html).join(' ')}`);
