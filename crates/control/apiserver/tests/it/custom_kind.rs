@@ -4,9 +4,9 @@ use async_trait::async_trait;
 use dujiang_api::discovery::Discovery;
 use dujiang_api::platform::{ApplicationSpec, Empty};
 use dujiang_api::{AppId, Code, FieldErrors, Kind, Object, Reference, ResourceSet};
-use dujiang_apiserver::App;
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
 use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::{App, Extensions};
 use reqwest::{Method, Response};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -73,12 +73,18 @@ impl AdmissionStep for WorkerQuota {
 
 const PATH: &str = "/v1/queues/orders";
 
+fn register_queues(extensions: &mut Extensions) {
+    extensions.kinds.register::<QueueSpec>();
+    extensions.admission.push(Box::new(WorkerQuota));
+}
+
 async fn start() -> TestServer {
+    start_with(register_queues).await
+}
+
+async fn start_with(extend: fn(&mut Extensions)) -> TestServer {
     let mut server = TestServer::with_platform().await;
-    server.extend = |extensions| {
-        extensions.kinds.register::<QueueSpec>();
-        extensions.admission.push(Box::new(WorkerQuota));
-    };
+    server.extend = extend;
     server.kill();
     server.restart().await;
     server
@@ -225,14 +231,16 @@ async fn is_restricted_by_default() {
 
 #[tokio::test]
 async fn reads_only_related_kinds() {
-    let server = start().await;
-    // Background tasks list operations and evidence on their own schedule.
+    // Controllers list their kinds on their own schedule, so this server runs none.
+    let server = start_with(|extensions| {
+        *extensions = Extensions::default();
+        register_queues(extensions);
+    })
+    .await;
+    // The operation runner cannot be omitted.
     let listed = || {
         let prefixes = std::mem::take(&mut *server.listed_prefixes.lock().unwrap());
-        prefixes
-            .into_iter()
-            .filter(|prefix| !["operations/", "evidence/"].contains(&&**prefix))
-            .collect::<Vec<_>>()
+        prefixes.into_iter().filter(|prefix| prefix != "operations/").collect::<Vec<_>>()
     };
     listed();
     server.put(PATH, &queue(1, &json!({}))).await;
