@@ -325,6 +325,9 @@ fn stay_primary(unit: &Unit, local: &LocalState) -> Step {
         if can_acknowledge {
             return act(Action::SetSync { set: wanted.clone() }, "the sync set is not confirmed yet");
         }
+        if unit.status.phase == Phase::Initializing {
+            return wait("waiting for the first standby");
+        }
         return wait("the sync set has too few members; writes are blocked");
     }
     if !open {
