@@ -12,15 +12,15 @@ use crate::event::{Continuation, Event};
 use crate::network::Channel;
 use crate::postgres::{Content, Mismatch, Process, RecordKind, Setting};
 use crate::topology::{Dc, Proc, ReplicaId, dc_id, dc_index};
-use crate::trace::{MS, SECOND, Us};
+use crate::trace::{MS, Micros, SECOND};
 use crate::world::World;
 
 /// Interval between write probes.
-const PROBE: Us = 200 * MS;
+const PROBE: Micros = 200 * MS;
 /// A primary is unhealthy if its last successful probe is older than this.
-const PROBE_MAX: Us = SECOND;
+const PROBE_MAX: Micros = SECOND;
 /// Timeout of a promotion.
-const PROMOTION_MAX: Us = 10 * SECOND;
+const PROMOTION_MAX: Micros = 10 * SECOND;
 
 /// Converts a sync set to `synchronous_standby_names`.
 pub fn setting_of(set: &SyncSet) -> Setting {

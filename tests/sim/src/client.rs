@@ -6,11 +6,11 @@ use crate::event::{Event, Message, Outcome};
 use crate::network::Channel;
 use crate::state::client::Attempt;
 use crate::topology::{CLIENT_SITE, DC_COUNT, Proc};
-use crate::trace::{SECOND, Us};
+use crate::trace::{Micros, SECOND};
 use crate::world::World;
 
 /// Request timeout.
-const TIMEOUT: Us = 12 * SECOND;
+const TIMEOUT: Micros = 12 * SECOND;
 /// Attempts per key before its outcome is left unknown.
 const TRIES_MAX: u32 = 6;
 

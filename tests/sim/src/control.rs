@@ -20,11 +20,11 @@ use crate::network::Channel;
 use crate::state::control::{PendingWrite, UnitState};
 use crate::state::gateway::Route;
 use crate::topology::{CONTROL_SITE, DC_COUNT, Dc, Proc, ReplicaId, dc_id, dc_index, unit_id, unit_index};
-use crate::trace::{MS, Us};
+use crate::trace::{MS, Micros};
 use crate::world::World;
 
 /// Reconciliation interval.
-const TICK: Us = 100 * MS;
+const TICK: Micros = 100 * MS;
 
 impl World {
     /// Starts the control plane with empty volatile state.

@@ -5,11 +5,11 @@ use dujiang_api::Epoch;
 use crate::event::{Event, Outcome};
 use crate::postgres::{Content, Process, RecordKind, Setting, Waiter};
 use crate::topology::{Proc, ReplicaId};
-use crate::trace::{MS, SECOND, Us};
+use crate::trace::{MS, Micros, SECOND};
 use crate::world::World;
 
 /// How long a clean shutdown waits for standbys to flush the last record.
-const STOP_WAIT_MAX: Us = 3 * SECOND;
+const STOP_WAIT_MAX: Micros = 3 * SECOND;
 
 impl World {
     /// Starts a server as a standby together with its guard.
@@ -107,7 +107,7 @@ impl World {
         self.after(5 * MS, Proc::Postgres(at), Event::Stopping { at, since });
     }
 
-    pub(crate) fn stopping(&mut self, at: ReplicaId, since: Us) {
+    pub(crate) fn stopping(&mut self, at: ReplicaId, since: Micros) {
         let patience = self.now.saturating_sub(since) < STOP_WAIT_MAX;
         let db = self.db(at);
         let all = db.log.len();

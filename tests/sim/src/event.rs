@@ -13,7 +13,7 @@ use crate::postgres::Record;
 use crate::state::faults::Fault;
 use crate::state::gateway::Route;
 use crate::topology::{Dc, Proc, ReplicaId};
-use crate::trace::Us;
+use crate::trace::Micros;
 
 /// How an attempt to write ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -130,7 +130,7 @@ pub enum Event {
     /// The server times out and retries replication connections.
     Housekeeping { at: ReplicaId },
     /// A clean shutdown polls for completion.
-    Stopping { at: ReplicaId, since: Us },
+    Stopping { at: ReplicaId, since: Micros },
     /// WAL records arrive at a standby, starting at index `first`.
     Log { at: ReplicaId, conn: u64, first: usize, records: Vec<Record> },
     /// A standby's confirmation arrives at its upstream.
@@ -210,7 +210,7 @@ pub enum Continuation {
 #[derive(Debug)]
 pub struct Scheduled {
     /// Virtual time.
-    pub time: Us,
+    pub time: Micros,
     /// Order among events of the same time: the order of scheduling.
     pub number: u64,
     /// The process that handles it.
@@ -250,7 +250,7 @@ pub struct Queue {
 
 impl Queue {
     /// Adds an event.
-    pub fn push(&mut self, time: Us, owner: Proc, life: Option<u64>, event: Event) {
+    pub fn push(&mut self, time: Micros, owner: Proc, life: Option<u64>, event: Event) {
         self.count += 1;
         self.heap.push(Reverse(Scheduled { time, number: self.count, owner, incarnation: life, event }));
     }

@@ -5,11 +5,11 @@ use rand::RngExt;
 use crate::event::Event;
 use crate::state::faults::{Fault, isolation, random_duration};
 use crate::topology::{DC_COUNT, Dc, Proc, ReplicaId, dc_index};
-use crate::trace::{MS, SECOND, Us};
+use crate::trace::{MS, Micros, SECOND};
 use crate::world::World;
 
 /// Time that a resumed guard may take to stop its database.
-const GUARD_GRACE: Us = 500 * MS;
+const GUARD_GRACE: Micros = 500 * MS;
 
 impl World {
     /// Puts the plan into the queue.

@@ -9,19 +9,19 @@ use crate::event::{Event, Message, Outcome};
 use crate::network::Channel;
 use crate::state::gateway::{Gateway, Route};
 use crate::topology::{Dc, Proc, ReplicaId, dc_index, unit_id};
-use crate::trace::{MS, SECOND, Us};
+use crate::trace::{MS, Micros, SECOND};
 use crate::world::World;
 
 /// Maximum time that a request is held.
-const HOLD_MAX: Us = 8 * SECOND;
+const HOLD_MAX: Micros = 8 * SECOND;
 /// Requests held per unit.
 const HELD_MAX: usize = 64;
 /// Delay before retrying a request that was not executed.
-const RETRY: Us = 60 * MS;
+const RETRY: Micros = 60 * MS;
 /// Upstream response timeout.
-const RESPONSE_MAX: Us = 5 * SECOND;
+const RESPONSE_MAX: Micros = 5 * SECOND;
 /// How often a gateway reports.
-const REPORT: Us = SECOND;
+const REPORT: Micros = SECOND;
 
 impl World {
     /// Starts a gateway with only its cached routing table.

@@ -12,15 +12,15 @@ use crate::event::{Event, Message};
 use crate::network::Channel;
 use crate::state::host::{Guard, Replica, Round};
 use crate::topology::{Dc, Proc, ReplicaId, dc_id, dc_index, unit_id, unit_index};
-use crate::trace::{MS, SECOND, Us};
+use crate::trace::{MS, Micros, SECOND};
 use crate::world::World;
 
 /// Reconciliation interval per replica.
-const POLL: Us = 100 * MS;
+const POLL: Micros = 100 * MS;
 /// Interval of the full listing that recovers lost watch events.
-const RESYNC: Us = SECOND;
+const RESYNC: Micros = SECOND;
 /// Maximum time for a guard to kill its database: the lease margin minus clock drift.
-const KILL_MAX: Us = 430 * MS;
+const KILL_MAX: Micros = 430 * MS;
 /// Maximum staleness, in versions, of the record cached on disk.
 const CACHED_MAX: usize = 4;
 /// Reports whose responses are still accepted.
@@ -43,7 +43,7 @@ impl World {
             replica.lease = guard.lease.map(|(epoch, until_ms)| HeldLease { epoch, until_ms });
         }
         for unit in 0..self.unit_count {
-            let found = self.between(0, CACHED_MAX as Us);
+            let found = self.between(0, CACHED_MAX as Micros);
             let replica = &mut self.agents[dc].replicas[unit];
             replica.startup_record = usize::try_from(found).ok().and_then(|n| replica.cached.get(n).cloned());
             let alive = self.processes.alive(Proc::Guard(ReplicaId { dc, unit }));

@@ -29,7 +29,7 @@ use crate::network::Channel;
 use crate::postgres::Process;
 use crate::state::liveness::{Availability, Situation, bound};
 use crate::topology::{CONTROL_SITE, DC_COUNT, Dc, Proc, ReplicaId, dc_id, dc_index, unit_id};
-use crate::trace::{SECOND, Us};
+use crate::trace::{Micros, SECOND};
 use crate::world::World;
 
 /// The rule's name.
@@ -62,7 +62,7 @@ impl World {
         }
     }
 
-    fn violate_progress(&mut self, unit: usize, since: Us) {
+    fn violate_progress(&mut self, unit: usize, since: Micros) {
         let status = &self.control.unit(unit).status;
         let (phase, home, reason) = (status.phase.clone(), status.home.clone(), status.reason.clone());
         let claims: Vec<String> = status.claims.iter().map(crate::control::show_claim).collect();

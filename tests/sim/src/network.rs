@@ -4,7 +4,7 @@ use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 
 use crate::topology::{CLIENT_SITE, CONTROL_SITE, DC_COUNT, SITE_COUNT, Site};
-use crate::trace::{MS, Us};
+use crate::trace::{MS, Micros};
 
 /// A class of traffic. A partition can affect a single one, as a firewall rule or a failed proxy would.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub struct Cut {
 pub struct Network {
     /// Cuts in force per channel and directed link: several may overlap.
     cuts: [[[u8; SITE_COUNT]; SITE_COUNT]; 5],
-    delay_us: [[Us; SITE_COUNT]; SITE_COUNT],
+    delay_us: [[Micros; SITE_COUNT]; SITE_COUNT],
     /// Chance that a message is lost.
     pub loss: f64,
     /// Chance that a message arrives twice.
@@ -81,7 +81,7 @@ impl Network {
     }
 
     /// How long a message takes, if nothing is lost: base delay, jitter, now and then a straggler.
-    pub fn delay(&self, rng: &mut ChaCha8Rng, from: Site, to: Site) -> Us {
+    pub fn delay(&self, rng: &mut ChaCha8Rng, from: Site, to: Site) -> Micros {
         let base = self.delay_us[from][to];
         let jitter = rng.random_range(0..=base / 2 + 20);
         let straggle = if self.straggling > 0.0 && rng.random_bool(self.straggling) {
@@ -93,7 +93,13 @@ impl Network {
     }
 
     /// Delays of every copy of a datagram that arrives: none if it is lost, two if it is duplicated.
-    pub fn copies(&self, rng: &mut ChaCha8Rng, channel: Channel, from: Site, to: Site) -> [Option<Us>; 2] {
+    pub fn copies(
+        &self,
+        rng: &mut ChaCha8Rng,
+        channel: Channel,
+        from: Site,
+        to: Site,
+    ) -> [Option<Micros>; 2] {
         if !self.passes(channel, from, to) {
             return [None, None];
         }

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::topology::Dc;
-use crate::trace::Us;
+use crate::trace::Micros;
 
 /// The content of a WAL record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -115,7 +115,7 @@ pub struct Sender {
     /// The setting as last loaded by *this process*, which uses it to release commits.
     pub setting: Setting,
     /// Time of the standby's last message.
-    pub last_contact: Us,
+    pub last_contact: Micros,
 }
 
 /// A walreceiver.
@@ -126,7 +126,7 @@ pub struct Receiver {
     /// The upstream.
     pub from: Dc,
     /// Time of the upstream's last message.
-    pub last_contact: Us,
+    pub last_contact: Micros,
 }
 
 /// Why a standby cannot stream from an upstream.
@@ -309,7 +309,7 @@ impl Postgres {
 
     /// Handles a standby's flush feedback, using its walsender's setting. Returns the released commits with
     /// their record indexes.
-    pub fn acknowledged_by(&mut self, dc: Dc, count: usize, now: Us) -> Vec<(usize, Waiter)> {
+    pub fn acknowledged_by(&mut self, dc: Dc, count: usize, now: Micros) -> Vec<(usize, Waiter)> {
         let Some(sender) = self.senders.get_mut(&dc) else { return Vec::new() };
         sender.last_contact = now;
         sender.flushed = sender.flushed.max(count);

@@ -4,15 +4,15 @@ use crate::event::Event;
 use crate::network::Channel;
 use crate::postgres::{Content, Process, Receiver, Record, Sender};
 use crate::topology::{Dc, Proc, ReplicaId};
-use crate::trace::{MS, SECOND, Us};
+use crate::trace::{MS, Micros, SECOND};
 use crate::world::World;
 
 /// `wal_receiver_timeout` and `wal_sender_timeout`.
-const REPLICATION_TIMEOUT: Us = 3 * SECOND;
+const REPLICATION_TIMEOUT: Micros = 3 * SECOND;
 /// TCP retransmission interval.
-const RETRANSMIT: Us = 200 * MS;
+const RETRANSMIT: Micros = 200 * MS;
 /// Interval of connection timeout checks and reconnects.
-const HOUSEKEEPING: Us = 300 * MS;
+const HOUSEKEEPING: Micros = 300 * MS;
 
 impl World {
     /// Appends a record to a primary's WAL and starts a flush. Returns its index.
@@ -39,7 +39,7 @@ impl World {
     }
 
     /// The remaining duration of a disk stall.
-    pub fn stalled_for(&self, dc: Dc) -> Us {
+    pub fn stalled_for(&self, dc: Dc) -> Micros {
         self.disk_until[dc].saturating_sub(self.now)
     }
 
@@ -73,7 +73,7 @@ impl World {
         self.checker.touch(at.unit);
     }
 
-    fn replay_lag(&mut self, at: ReplicaId) -> Us {
+    fn replay_lag(&mut self, at: ReplicaId) -> Micros {
         if self.plan.slow_replay[at.dc] && self.chance(500) {
             self.between(50 * MS, 2 * SECOND)
         } else {
@@ -177,7 +177,7 @@ impl World {
         self.after(lag, Proc::Postgres(at), Event::CheckpointerReload { at });
     }
 
-    fn reload_lag(&mut self) -> Us {
+    fn reload_lag(&mut self) -> Micros {
         if self.plan.fast {
             return self.between(MS / 2, 3 * MS);
         }

@@ -3,12 +3,12 @@
 use std::fmt::Write as _;
 
 /// Virtual time in microseconds since the world began.
-pub type Us = u64;
+pub type Micros = u64;
 
 /// Microseconds of a millisecond.
-pub const MS: Us = 1_000;
+pub const MS: Micros = 1_000;
 /// Microseconds of a second.
-pub const SECOND: Us = 1_000_000;
+pub const SECOND: Micros = 1_000_000;
 
 /// Maximum trace length; only a livelock reaches it.
 const LINES_MAX: usize = 400_000;
@@ -27,7 +27,7 @@ impl Trace {
     }
 
     /// Adds a line. The message is formatted only if tracing is enabled.
-    pub fn log(&mut self, at: Us, source: impl std::fmt::Display, message: impl FnOnce() -> String) {
+    pub fn log(&mut self, at: Micros, source: impl std::fmt::Display, message: impl FnOnce() -> String) {
         if self.enabled && self.lines.len() < LINES_MAX {
             let mut line = String::new();
             let source = source.to_string();

@@ -16,7 +16,7 @@ use crate::state::gateway::Gateway;
 use crate::state::host::Agent;
 use crate::state::invariants::Checker;
 use crate::topology::{CLIENT_SITE, CONTROL_SITE, DC_COUNT, Dc, Proc, ReplicaId, Site};
-use crate::trace::{MS, SECOND, Trace, Us};
+use crate::trace::{MS, Micros, SECOND, Trace};
 
 /// Maximum events per run; only a livelock reaches it.
 const EVENTS_MAX: u64 = 5_000_000;
@@ -25,7 +25,7 @@ const EVENTS_MAX: u64 = 5_000_000;
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     /// Virtual time.
-    pub time: Us,
+    pub time: Micros,
     /// Which invariant.
     pub rule: &'static str,
     /// A description of the violation.
@@ -47,7 +47,7 @@ pub struct World {
     /// The control plane's timeouts.
     pub timing: Timing,
     /// Virtual time.
-    pub now: Us,
+    pub now: Micros,
     /// The only source of randomness.
     pub rng: ChaCha8Rng,
     /// Events to come.
@@ -77,9 +77,9 @@ pub struct World {
     /// False while a data center has no power.
     pub power: [bool; DC_COUNT],
     /// Until when a data center is without power, if it is.
-    pub power_off_until: [Us; DC_COUNT],
+    pub power_off_until: [Micros; DC_COUNT],
     /// End of each data center's disk stall.
-    pub disk_until: [Us; DC_COUNT],
+    pub disk_until: [Micros; DC_COUNT],
     databases: Vec<Postgres>,
     clocks: [Clock; DC_COUNT + 1],
     last_id: u64,
@@ -269,19 +269,19 @@ impl World {
     }
 
     /// Virtual microseconds until a site's clock shows at least that.
-    pub fn until_clock_ms(&self, site: Site, ms: u64) -> Us {
+    pub fn until_clock_ms(&self, site: Site, ms: u64) -> Micros {
         let clock = self.clocks[site];
         ms.saturating_sub(self.clock_ms(site)) * MS * SECOND / clock.rate + MS
     }
 
     /// Schedules an event for the current incarnation of a process.
-    pub fn after(&mut self, delay: Us, owner: Proc, event: Event) {
+    pub fn after(&mut self, delay: Micros, owner: Proc, event: Event) {
         let incarnation = self.processes.incarnation(owner);
         self.queue.push(self.now + delay, owner, Some(incarnation), event);
     }
 
     /// Schedules an event of the world itself.
-    pub fn later(&mut self, delay: Us, event: Event) {
+    pub fn later(&mut self, delay: Micros, event: Event) {
         self.queue.push(self.now + delay, Proc::World, None, event);
     }
 
@@ -300,7 +300,7 @@ impl World {
     }
 
     /// A duration between two bounds.
-    pub fn between(&mut self, low: Us, high: Us) -> Us {
+    pub fn between(&mut self, low: Micros, high: Micros) -> Micros {
         self.rng.random_range(low..=high)
     }
 

@@ -130,8 +130,8 @@ impl<'b> DepositAudit<'_, 'b> {
         let unit = if terms.whole_units { 10_i128.pow(self.account.currency.decimals().into()) } else { 1 };
         while day < end {
             balance += movements.remove(&day).unwrap_or(0);
-            let bearing = if balance < 0 { balance } else { balance / unit * unit };
-            period.add(self.account.opened, day, bearing, terms, rates)?;
+            let interest_base = if balance < 0 { balance } else { balance / unit * unit };
+            period.add(self.account.opened, day, interest_base, terms, rates)?;
             if settles(day, &terms.settles_in, terms.settles_on) {
                 let settlement = self.settle(&period, &mut carry, day, next_day(day), rates)?;
                 if terms.compounds {
@@ -232,21 +232,21 @@ impl<'b> Period<'b> {
         &mut self,
         opened: Date,
         day: Date,
-        bearing: i128,
+        interest_base: i128,
         terms: &'b DepositTerms,
         rates: &Rates<'b>,
     ) -> Option<()> {
         // Count from the period start because 30/360 is not additive.
         let interest_days = days(terms.days, self.from, next_day(day)) - days(terms.days, self.from, day);
         let rate_of = if terms.fixing == Fixing::OpeningDay { opened } else { day };
-        if bearing < 0 {
+        if interest_base < 0 {
             if let Some(overdraft) = &terms.overdraft {
                 let rate = rates.on(rate_of, overdraft)?;
-                *self.by_rate.entry(rate).or_default() += bearing * i128::from(interest_days);
+                *self.by_rate.entry(rate).or_default() += interest_base * i128::from(interest_days);
             }
             return Some(());
         }
-        for (tier, share) in split_by_tier(terms, bearing) {
+        for (tier, share) in split_by_tier(terms, interest_base) {
             let minor_days = share * i128::from(interest_days);
             if terms.fixing == Fixing::SettlementDay {
                 *self.by_tier.entry(tier).or_default() += minor_days;
@@ -274,13 +274,13 @@ impl<'b> Period<'b> {
 }
 
 /// Splits a balance into (tier, amount) pairs.
-fn split_by_tier(terms: &DepositTerms, bearing: i128) -> Vec<(usize, i128)> {
+fn split_by_tier(terms: &DepositTerms, interest_base: i128) -> Vec<(usize, i128)> {
     let begins = |tier: usize| i128::from(terms.tiers[tier].from_minor);
-    let mut reached = (0..terms.tiers.len()).filter(|tier| begins(*tier) <= bearing);
+    let mut reached = (0..terms.tiers.len()).filter(|tier| begins(*tier) <= interest_base);
     if terms.marginal {
         let ends = |tier: usize| if tier + 1 < terms.tiers.len() { begins(tier + 1) } else { i128::MAX };
-        reached.map(|tier| (tier, bearing.min(ends(tier)) - begins(tier))).collect()
+        reached.map(|tier| (tier, interest_base.min(ends(tier)) - begins(tier))).collect()
     } else {
-        reached.next_back().map(|tier| (tier, bearing)).into_iter().collect()
+        reached.next_back().map(|tier| (tier, interest_base)).into_iter().collect()
     }
 }

@@ -73,7 +73,7 @@ INSERT INTO product_versions (code, version, product) VALUES
         "kind": {"type": "current", "interest": {
             "rate": {"single": {"posted": {"name": "current"}}},
             "fixing": "settlement_day", "day_count": "ACT/360", "settlement": {"quarterly": {"day": 20}},
-            "compounds": true, "bearing": "major_units", "tax": {"posted": {"name": "tax_on_savings"}},
+            "compounds": true, "balance_basis": "major_units", "tax": {"posted": {"name": "tax_on_savings"}},
             "overdraft": {"posted": {"name": "overdraft"}}}},
         "version_policy": {"kind": "day", "fees": "day", "limits": "day"}
     }'),

@@ -203,7 +203,7 @@ impl Bundle {
         let key = PrivateKeyDer::from_pem_slice(self.key.as_bytes())
             .map_err(|error| Error::Invalid(format!("the key cannot be read: {error}")))?;
         let chain = vec![certificate(&self.certificate)?];
-        Ok(rustls::sign::CertifiedKey::from_der(chain, key, &rustls::crypto::ring::default_provider())?)
+        Ok(rustls::sign::CertifiedKey::from_der(chain, key, &crate::crypto::provider())?)
     }
 }
 

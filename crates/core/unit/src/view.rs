@@ -200,7 +200,8 @@ impl View<'_> {
     /// True if a former primary's own timeline ends before a record that another replica has received. A primary sends only
     /// flushed WAL, so its files have lost some and prove nothing.
     pub(crate) fn has_lost_wal(&self, report: &ReplicaReport) -> bool {
-        let (DataState::Present { primary_epoch: Some(led) }, Some(end)) = (&report.data, report.position)
+        let (DataState::Present { primary_epoch: Some(promoted_epoch) }, Some(end)) =
+            (&report.data, report.position)
         else {
             return false;
         };
@@ -208,7 +209,7 @@ impl View<'_> {
             let Some(at) = other.position.filter(|at| at.timeline == end.timeline) else { return false };
             other.replayed > Some(end.flushed) || (ends_record(at) && at.flushed > end.flushed)
         };
-        u64::from(end.timeline) == led.next().0
+        u64::from(end.timeline) == promoted_epoch.next().0
             && self.reports.values().any(|latest| is_ahead(&latest.report))
     }
 

@@ -4,7 +4,7 @@ use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 
 use crate::topology::Dc;
-use crate::trace::{MS, Us};
+use crate::trace::{MS, Micros};
 
 /// Clients per unit.
 const CLIENTS_PER_UNIT: usize = 3;
@@ -37,7 +37,7 @@ pub struct Clients {
     pub(crate) attempts: Vec<Attempt>,
     pub(crate) all: Vec<Client>,
     pub(crate) last_key: u64,
-    pub(crate) think_us: Us,
+    pub(crate) think_us: Micros,
     /// Acknowledgements clients received, by unit, since the world was healed.
     pub served_since_heal: Vec<u64>,
     /// Writes made so far.

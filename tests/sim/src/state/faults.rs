@@ -8,16 +8,16 @@ use rand_chacha::ChaCha8Rng;
 use crate::network::{Channel, Cut};
 use crate::state::liveness::bound;
 use crate::topology::{CONTROL_SITE, DC_COUNT, Dc, Proc, ReplicaId, SITE_COUNT};
-use crate::trace::{MS, SECOND, Us};
+use crate::trace::{MS, Micros, SECOND};
 use crate::{Options, Scenario};
 
 /// Recovery deadline after healing. Covers an election, a timed-out promotion, a failed rewind, a clone and
 /// joining the sync set.
-const RECOVERY_MAX: Us = 60 * SECOND;
+const RECOVERY_MAX: Micros = 60 * SECOND;
 /// Probability that a data center stays down until healing.
 const ABSENCE: f64 = 0.15;
 /// Maximum duration of any other fault.
-const FAULT_MAX: Us = 12 * SECOND;
+const FAULT_MAX: Micros = 12 * SECOND;
 
 /// The start or end of a fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -25,23 +25,23 @@ pub enum Fault {
     /// A process dies (SIGKILL).
     Crash(Proc),
     /// A process is stopped (SIGSTOP) for a duration.
-    Freeze(Proc, Us),
+    Freeze(Proc, Micros),
     /// The process continues (SIGCONT).
     Thaw(Proc),
     /// All processes of a machine pause for a duration; its clock keeps running.
-    Pause(Dc, Us),
+    Pause(Dc, Micros),
     /// The machine resumes.
     Resume(Dc),
     /// A data center loses power for a duration.
-    PowerOff(Dc, Us),
+    PowerOff(Dc, Micros),
     /// It has power again.
     PowerOn(Dc),
     /// Links are cut for a duration.
-    Cut(Cut, Us),
+    Cut(Cut, Micros),
     /// The links are restored.
     Reconnect(Cut),
     /// A data center's disk stalls for a duration.
-    Stall(Dc, Us),
+    Stall(Dc, Micros),
     /// A session of a database is cancelled while it waits.
     Cancel(ReplicaId),
     /// A database removes the log its standbys may still need.
@@ -55,16 +55,16 @@ pub enum Fault {
 /// The fault schedule of a run.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    pub(crate) faults: Vec<(Us, Fault)>,
-    pub(crate) moves: Vec<Us>,
+    pub(crate) faults: Vec<(Micros, Fault)>,
+    pub(crate) moves: Vec<Micros>,
     /// No new fault starts after this time.
-    pub(crate) faults_end: Us,
+    pub(crate) faults_end: Micros,
     /// A data center stays down for longer than the liveness bound.
     pub absence: bool,
     /// When all faults are healed.
-    pub heal: Us,
+    pub heal: Micros,
     /// When the run ends at the latest.
-    pub end: Us,
+    pub end: Micros,
     /// Databases and agents are fast, so that only leases delay a promotion.
     pub fast: bool,
     /// Data centers with delayed WAL delivery.
@@ -122,9 +122,14 @@ impl Plan {
     }
 }
 
-fn draw_faults(rng: &mut ChaCha8Rng, options: &Options, units: usize, when: Range<Us>) -> Vec<(Us, Fault)> {
+fn draw_faults(
+    rng: &mut ChaCha8Rng,
+    options: &Options,
+    units: usize,
+    when: Range<Micros>,
+) -> Vec<(Micros, Fault)> {
     let count = if options.scenario.has_faults() { rng.random_range(1..=10) } else { 0 };
-    let mut faults: Vec<(Us, Fault)> = Vec::new();
+    let mut faults: Vec<(Micros, Fault)> = Vec::new();
     for _ in 0..count {
         // Correlated faults: some closely follow the previous one.
         let after = faults.last().filter(|_| rng.random_bool(0.4)).map(|(time, _)| *time);
@@ -138,7 +143,7 @@ fn draw_faults(rng: &mut ChaCha8Rng, options: &Options, units: usize, when: Rang
 }
 
 /// Takes a data center down by power loss, pause or isolation.
-fn draw_absence(rng: &mut ChaCha8Rng, scenario: Scenario, duration: Us) -> Fault {
+fn draw_absence(rng: &mut ChaCha8Rng, scenario: Scenario, duration: Micros) -> Fault {
     let dc = rng.random_range(0..DC_COUNT);
     match rng.random_range(0..4) {
         0..=1 if scenario.crashes() => Fault::PowerOff(dc, duration),
@@ -162,7 +167,7 @@ fn random_process(rng: &mut ChaCha8Rng, units: usize, with_guards: bool) -> Proc
     }
 }
 
-pub(crate) fn random_duration(rng: &mut ChaCha8Rng) -> Us {
+pub(crate) fn random_duration(rng: &mut ChaCha8Rng) -> Micros {
     if rng.random_bool(0.5) {
         rng.random_range(10 * MS..1_500 * MS)
     } else {

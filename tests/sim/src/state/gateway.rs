@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use dujiang_api::{DcId, Epoch, Revision};
 
-use crate::trace::Us;
+use crate::trace::Micros;
 
 /// One gateway.
 #[derive(Debug, Clone)]
@@ -16,7 +16,7 @@ pub struct Gateway {
     /// Requests waiting, by unit.
     pub(crate) held: Vec<VecDeque<u64>>,
     /// When each request known here arrived.
-    pub(crate) arrived: BTreeMap<u64, Us>,
+    pub(crate) arrived: BTreeMap<u64, Micros>,
 }
 
 impl Gateway {

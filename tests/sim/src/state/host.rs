@@ -11,7 +11,7 @@ use dujiang_unit::lease::{HeldLease, Promises};
 
 use crate::postgres::{Mismatch, Setting};
 use crate::topology::Dc;
-use crate::trace::Us;
+use crate::trace::Micros;
 
 /// A replica's guard, which kills the primary when its lease expires.
 #[derive(Debug, Clone, Copy, Default)]
@@ -19,7 +19,7 @@ pub struct Guard {
     /// The last lease received: epoch and expiry on the local clock.
     pub lease: Option<(Epoch, u64)>,
     /// When its timer fires next.
-    pub timer: Option<Us>,
+    pub timer: Option<Micros>,
 }
 
 impl Guard {
@@ -61,7 +61,7 @@ pub struct Replica {
     /// The state file is being written.
     pub persisting: bool,
     /// Epoch and start of a promotion. No other action starts until the fence is written.
-    pub promoting: Option<(Epoch, Us)>,
+    pub promoting: Option<(Epoch, Micros)>,
     /// The background task.
     pub busy: Option<&'static str>,
     /// Learned when the database failed to follow.
@@ -71,9 +71,9 @@ pub struct Replica {
     /// The set confirmed.
     pub confirmed: Option<SyncSet>,
     /// The index of the last probe and when it was written; when one last came back.
-    pub probe: Option<(usize, Us)>,
+    pub probe: Option<(usize, Micros)>,
     /// When a real write last came back.
-    pub probed: Us,
+    pub probed: Micros,
     /// The last action, to deduplicate trace lines.
     pub last_action: Option<Action>,
     /// The next report.

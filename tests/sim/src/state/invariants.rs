@@ -6,7 +6,7 @@ use dujiang_api::{Epoch, Position};
 
 use crate::state::liveness::Liveness;
 use crate::topology::{Dc, ReplicaId};
-use crate::trace::Us;
+use crate::trace::Micros;
 
 #[derive(Debug, Default)]
 pub(crate) struct UnitCheck {
@@ -30,7 +30,7 @@ pub(crate) struct UnitCheck {
 #[derive(Debug)]
 pub struct Checker {
     pub(crate) units: Vec<UnitCheck>,
-    pub(crate) excused: BTreeMap<ReplicaId, Us>,
+    pub(crate) excused: BTreeMap<ReplicaId, Micros>,
     /// State of the liveness check.
     pub liveness: Liveness,
 }
@@ -56,7 +56,7 @@ impl Checker {
     }
 
     /// Exempts a replica whose guard was paused and so could not stop it in time.
-    pub fn exempt(&mut self, at: ReplicaId, until: Us) {
+    pub fn exempt(&mut self, at: ReplicaId, until: Micros) {
         self.excused.insert(at, until);
     }
 

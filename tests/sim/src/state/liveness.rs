@@ -3,10 +3,10 @@
 use dujiang_unit::Timing;
 
 use crate::topology::DC_COUNT;
-use crate::trace::{MS, SECOND, Us};
+use crate::trace::{MS, Micros, SECOND};
 
 /// Database time outside the timeouts: a replication timeout (3 s), a failed rewind and a clone (2 s each).
-const DATABASES_MAX: Us = 7 * SECOND;
+const DATABASES_MAX: Micros = 7 * SECOND;
 
 /// The liveness bound: the sum of the timeouts on the longest path to serving.
 ///
@@ -14,7 +14,7 @@ const DATABASES_MAX: Us = 7 * SECOND;
 /// second election follows, and a lost member leaves the sync set. Database time and 1 % clock drift are
 /// added. Some of these overlap and observed runs need less than half, which leaves slack for lost messages.
 /// A healthy data center never reaches `promote_ms_max`, so it is excluded.
-pub fn bound(timing: &Timing) -> Us {
+pub fn bound(timing: &Timing) -> Micros {
     let fence_ms = timing.lease_ms + timing.margin_ms;
     let budgets_ms = timing.fresh_ms
         + timing.drain_ms_max
@@ -46,9 +46,9 @@ pub(crate) struct Situation {
 /// For each unit, since when it could have served and did not.
 #[derive(Debug)]
 pub struct Liveness {
-    pub(crate) waits: Vec<Option<(Situation, Us)>>,
+    pub(crate) waits: Vec<Option<(Situation, Micros)>>,
     /// The longest that any unit took.
-    pub longest: Us,
+    pub longest: Micros,
 }
 
 impl Liveness {

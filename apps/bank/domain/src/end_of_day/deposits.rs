@@ -15,7 +15,7 @@ use crate::money::{Currency, Money};
 use crate::rules::calendar::tomorrow;
 use crate::rules::loan::classification::RiskTables;
 use crate::rules::replay::{Movement, replay};
-use crate::rules::terms::Quotes;
+use crate::rules::terms::ResolvedRates;
 use crate::rules::{Accrual, InterestTerms, Opening, PostedRates, Timeline};
 
 /// Persisted end-of-day state of a deposit.
@@ -194,23 +194,23 @@ impl DepositRow<'_> {
     }
 
     fn accrue_day(&self, day: Date, posted: &PostedRates) -> Result<DayOutcome, ProcessingError> {
-        let quotes = self.terms.quotes(posted, self.opening, day, day)?;
+        let resolved = self.terms.resolve_rates(posted, self.opening, day, day)?;
         if let Some(history) = &self.history {
             let (accrual, settled) = self.recompute(tomorrow(day)?, history, posted)?;
-            return self.outcome(day, accrual, settled, &quotes);
+            return self.outcome(day, accrual, settled, &resolved);
         }
         let mut accrual = self.accrual_at(day)?;
-        accrual.advance(tomorrow(day)?, Money::new(self.balance_minor, self.currency), &quotes)?;
+        accrual.advance(tomorrow(day)?, Money::new(self.balance_minor, self.currency), &resolved)?;
         let mut settled = self.settled_before();
         if self.terms.settlement.next(day)? == Some(day) {
-            let now = accrual.settle(day, &quotes)?;
+            let now = accrual.settle(day, &resolved)?;
             settled = settled.plus(now.interest.minor, now.tax.minor)?;
         }
-        self.outcome(day, accrual, settled, &quotes)
+        self.outcome(day, accrual, settled, &resolved)
     }
 
     fn settle_closure(&self, on: Date, posted: &PostedRates) -> Result<DayOutcome, ProcessingError> {
-        let quotes = self.terms.quotes(posted, self.opening, on, on)?;
+        let resolved = self.terms.resolve_rates(posted, self.opening, on, on)?;
         let (mut accrual, settled) = match &self.history {
             // Movements value-dated on or after the closure earn no interest.
             Some(history) => {
@@ -222,8 +222,8 @@ impl DepositRow<'_> {
             }
             None => (self.accrual_at(on)?, self.settled_before()),
         };
-        let last = accrual.close(on, &quotes)?;
-        self.outcome(on, accrual, settled.plus(last.interest.minor, last.tax.minor)?, &quotes)
+        let last = accrual.close(on, &resolved)?;
+        self.outcome(on, accrual, settled.plus(last.interest.minor, last.tax.minor)?, &resolved)
     }
 
     /// Derives the amounts to settle and post from the change in the cumulative totals.
@@ -232,11 +232,11 @@ impl DepositRow<'_> {
         day: Date,
         accrual: Accrual,
         settled: Totals,
-        quotes: &Quotes<'_>,
+        resolved: &ResolvedRates<'_>,
     ) -> Result<DayOutcome, ProcessingError> {
         let before = self.settled_before();
         let booked_before = self.state.as_ref().map_or(0, |state| state.booked_minor);
-        let accrued = accrual.value(day, quotes)?.rounded()?;
+        let accrued = accrual.value(day, resolved)?.rounded()?;
         let booked_minor = settled.interest_minor.checked_add(accrued).ok_or(ProcessingError::OutOfRange)?;
         Ok(DayOutcome {
             state: DepositState { accrual, settled, booked_minor, overdraft: None },

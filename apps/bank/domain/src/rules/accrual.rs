@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::money::{Currency, Money};
 use crate::rules::calendar::tomorrow;
 use crate::rules::interest::percentage_of;
-use crate::rules::terms::{Fixing, Quotes, Remainder};
+use crate::rules::terms::{Fixing, Remainder, ResolvedRates};
 use crate::rules::{Interest, RuleError};
 
 /// Accrued, unsettled interest of one account.
@@ -93,21 +93,28 @@ impl Accrual {
     }
 
     /// Accrues up to `to` (exclusive), with `balance` as the closing balance of each day.
-    pub fn advance(&mut self, to: Date, balance: Money, quotes: &Quotes<'_>) -> Result<(), RuleError> {
+    pub fn advance(
+        &mut self,
+        to: Date,
+        balance: Money,
+        resolved: &ResolvedRates<'_>,
+    ) -> Result<(), RuleError> {
         if to < self.until {
             return Err(RuleError::InvalidDateRange { from: self.until, to });
         }
-        quotes.check(to)?;
+        resolved.check(to)?;
         // Work on a copy so that an error leaves `self` unchanged.
         let mut next = self.clone();
-        let bearing = quotes.terms.bearing.of(Money::zero(self.currency).checked_add(balance)?);
-        match quotes.terms.fixing {
-            Fixing::SettlementDay if bearing >= 0 => next.accumulate_balance(to, bearing, quotes)?,
+        let interest_base = resolved.terms.balance_basis.of(Money::zero(self.currency).checked_add(balance)?);
+        match resolved.terms.fixing {
+            Fixing::SettlementDay if interest_base >= 0 => {
+                next.accumulate_balance(to, interest_base, resolved)?
+            }
             _ => {
-                for change in quotes.changes(self.until, to) {
-                    next.accrue_segment(change, bearing, quotes)?;
+                for change in resolved.changes(self.until, to) {
+                    next.accrue_segment(change, interest_base, resolved)?;
                 }
-                next.accrue_segment(to, bearing, quotes)?;
+                next.accrue_segment(to, interest_base, resolved)?;
             }
         }
         *self = next;
@@ -115,20 +122,25 @@ impl Accrual {
     }
 
     /// Accrues credit or overdraft interest up to `to` at the rate of the span's first day.
-    fn accrue_segment(&mut self, to: Date, bearing: i64, quotes: &Quotes<'_>) -> Result<(), RuleError> {
-        let terms = quotes.terms;
+    fn accrue_segment(
+        &mut self,
+        to: Date,
+        interest_base: i64,
+        resolved: &ResolvedRates<'_>,
+    ) -> Result<(), RuleError> {
+        let terms = resolved.terms;
         let days = terms.day_count.days_within(self.from, self.until, to);
         if days != 0 {
-            let (rates, overdraft) = quotes.rates(self.until)?;
+            let (rates, overdraft) = resolved.rates(self.until)?;
             let mut add = |minor: i64, rate| -> Result<(), RuleError> {
                 let minor_days = i128::from(minor) * i128::from(days);
                 self.exact = self.exact.plus(Interest::earned(minor_days, rate, terms.day_count.year())?)?;
                 Ok(())
             };
-            if bearing < 0 {
-                add(bearing, overdraft)?;
+            if interest_base < 0 {
+                add(interest_base, overdraft)?;
             } else {
-                terms.rate.for_each_tier(bearing, |tier, minor| {
+                terms.rate.for_each_tier(interest_base, |tier, minor| {
                     add(minor, *rates.get(tier).ok_or(RuleError::TiersChanged)?)
                 })?;
             }
@@ -137,8 +149,13 @@ impl Accrual {
         Ok(())
     }
 
-    fn accumulate_balance(&mut self, to: Date, bearing: i64, quotes: &Quotes<'_>) -> Result<(), RuleError> {
-        let terms = quotes.terms;
+    fn accumulate_balance(
+        &mut self,
+        to: Date,
+        interest_base: i64,
+        resolved: &ResolvedRates<'_>,
+    ) -> Result<(), RuleError> {
+        let terms = resolved.terms;
         let tiers = terms.rate.rates_len();
         if self.minor_days.is_empty() {
             self.minor_days.resize(tiers, 0);
@@ -147,7 +164,7 @@ impl Accrual {
         }
         let days = i128::from(terms.day_count.days_within(self.from, self.until, to));
         let waiting = &mut self.minor_days;
-        terms.rate.for_each_tier(bearing, |tier, minor| {
+        terms.rate.for_each_tier(interest_base, |tier, minor| {
             let sum = waiting.get_mut(tier).ok_or(RuleError::TiersChanged)?;
             *sum = sum.checked_add(i128::from(minor) * days).ok_or(RuleError::OutOfRange)?;
             Ok(())
@@ -157,51 +174,51 @@ impl Accrual {
     }
 
     /// Returns the exact accrued interest, treating `on` as the settlement day for rate fixing.
-    pub fn value(&self, on: Date, quotes: &Quotes<'_>) -> Result<Interest, RuleError> {
+    pub fn value(&self, on: Date, resolved: &ResolvedRates<'_>) -> Result<Interest, RuleError> {
         if self.minor_days.is_empty() {
             return Ok(self.exact);
         }
-        let (rates, _) = quotes.rates(on)?;
+        let (rates, _) = resolved.rates(on)?;
         if rates.len() != self.minor_days.len() {
             return Err(RuleError::TiersChanged);
         }
-        let year = quotes.terms.day_count.year();
+        let year = resolved.terms.day_count.year();
         self.minor_days.iter().zip(rates).try_fold(self.exact, |sum, (minor_days, rate)| {
             sum.plus(Interest::earned(*minor_days, *rate, year)?)
         })
     }
 
     /// Returns the amount to post so that the posted total equals the rounded accrued interest.
-    pub fn book(&mut self, on: Date, quotes: &Quotes<'_>) -> Result<Money, RuleError> {
-        let rounded = self.value(on, quotes)?.rounded()?;
+    pub fn book(&mut self, on: Date, resolved: &ResolvedRates<'_>) -> Result<Money, RuleError> {
+        let rounded = self.value(on, resolved)?.rounded()?;
         let change = rounded.checked_sub(self.booked_minor).ok_or(RuleError::OutOfRange)?;
         self.booked_minor = rounded;
         Ok(Money::new(change, self.currency))
     }
 
     /// Settles through `on` (inclusive); the next period starts the following day.
-    pub fn settle(&mut self, on: Date, quotes: &Quotes<'_>) -> Result<SettledInterest, RuleError> {
-        self.settle_until(tomorrow(on)?, on, quotes)
+    pub fn settle(&mut self, on: Date, resolved: &ResolvedRates<'_>) -> Result<SettledInterest, RuleError> {
+        self.settle_until(tomorrow(on)?, on, resolved)
     }
 
     /// Settles on account closure. `on` earns no interest but counts as the settlement day for rate fixing.
-    pub fn close(&mut self, on: Date, quotes: &Quotes<'_>) -> Result<SettledInterest, RuleError> {
-        self.settle_until(on, on, quotes)
+    pub fn close(&mut self, on: Date, resolved: &ResolvedRates<'_>) -> Result<SettledInterest, RuleError> {
+        self.settle_until(on, on, resolved)
     }
 
     fn settle_until(
         &mut self,
         until: Date,
-        rate_of: Date,
-        quotes: &Quotes<'_>,
+        rate_date: Date,
+        resolved: &ResolvedRates<'_>,
     ) -> Result<SettledInterest, RuleError> {
         if self.until != until {
             return Err(RuleError::NotAccruedTo { until: self.until, requested: until });
         }
-        let value = self.value(rate_of, quotes)?;
+        let value = self.value(rate_date, resolved)?;
         let interest_minor = value.rounded()?;
         // Negative interest is not taxed.
-        let tax_minor = percentage_of(interest_minor.max(0), quotes.tax(rate_of)?)?;
+        let tax_minor = percentage_of(interest_minor.max(0), resolved.tax(rate_date)?)?;
         let interest = Money::new(interest_minor, self.currency);
         let tax = Money::new(tax_minor, self.currency);
         let settled = SettledInterest {
@@ -212,7 +229,7 @@ impl Accrual {
             net: interest.checked_sub(tax)?,
             unbooked: interest.checked_sub(Money::new(self.booked_minor, self.currency))?,
         };
-        let carried = match quotes.terms.remainder {
+        let carried = match resolved.terms.remainder {
             Remainder::Carried => value.minus(Interest::from_minor(interest_minor))?,
             Remainder::Dropped => Interest::ZERO,
         };

@@ -24,4 +24,4 @@ pub use error::RuleError;
 pub use interest::Interest;
 pub use rate::{DatedValue, Factor, PostedRates, Rate, Timeline};
 pub use settlement::Settlement;
-pub use terms::{InterestTerms, Opening, Quotes, RateRule, RateSource};
+pub use terms::{InterestTerms, Opening, RateRule, RateSource, ResolvedRates};

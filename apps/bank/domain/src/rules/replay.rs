@@ -8,7 +8,7 @@ use jiff::civil::Date;
 
 use crate::money::{Currency, Money};
 use crate::rules::calendar::tomorrow;
-use crate::rules::terms::Quotes;
+use crate::rules::terms::ResolvedRates;
 use crate::rules::{
     Accrual, DatedValue, InterestTerms, Opening, PostedRates, RuleError, SettledInterest, Timeline,
 };
@@ -45,7 +45,7 @@ pub fn replay(
     terms: &Timeline<&InterestTerms>,
     posted: &PostedRates,
 ) -> Result<ReplayResult, RuleError> {
-    let quotes = quotes_by_day(terms, opening, until, posted)?;
+    let resolved = rates_by_day(terms, opening, until, posted)?;
     let mut due: BTreeMap<Date, Vec<i64>> = BTreeMap::new();
     for movement in movements {
         // Clamp value dates to the opening date.
@@ -60,12 +60,12 @@ pub fn replay(
             balance = balance.checked_add(Money::new(minor, currency))?;
         }
         let quotes_now =
-            quotes.at(day).ok_or_else(|| RuleError::NoValue { name: "terms".into(), on: day })?;
+            resolved.at(day).ok_or_else(|| RuleError::NoValue { name: "terms".into(), on: day })?;
         let settlement = quotes_now.terms().settlement.next(day)?;
         let next = [
             due.keys().next().copied(),
             settlement.map(tomorrow).transpose()?,
-            quotes.changes(day, until).next(),
+            resolved.changes(day, until).next(),
         ];
         let next = next.into_iter().flatten().fold(until, Date::min);
         accrual.advance(next, balance, quotes_now)?;
@@ -84,21 +84,24 @@ pub fn replay(
 }
 
 /// Resolves the rates of each version of the terms for its effective period.
-fn quotes_by_day<'terms>(
+fn rates_by_day<'terms>(
     terms: &Timeline<&'terms InterestTerms>,
     opening: Opening,
     until: Date,
     posted: &PostedRates,
-) -> Result<Timeline<Quotes<'terms>>, RuleError> {
+) -> Result<Timeline<ResolvedRates<'terms>>, RuleError> {
     let first =
         terms.at(opening.on).ok_or_else(|| RuleError::NoValue { name: "terms".into(), on: opening.on })?;
     let mut starts = vec![(opening.on, *first)];
     let later = terms.iter().filter(|since| since.from > opening.on && since.from < until);
     starts.extend(later.map(|since| (since.from, since.value)));
-    let mut quotes = Vec::with_capacity(starts.len());
+    let mut resolved = Vec::with_capacity(starts.len());
     for (index, (from, terms)) in starts.iter().enumerate() {
         let to = starts.get(index + 1).map_or(until, |next| next.0);
-        quotes.push(DatedValue { from: *from, value: terms.quotes(posted, opening, *from, to.max(*from))? });
+        resolved.push(DatedValue {
+            from: *from,
+            value: terms.resolve_rates(posted, opening, *from, to.max(*from))?,
+        });
     }
-    Timeline::new(quotes)
+    Timeline::new(resolved)
 }

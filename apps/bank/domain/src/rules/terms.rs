@@ -127,7 +127,7 @@ pub struct InterestTerms {
     pub compounds: bool,
     /// Granularity of the interest-bearing balance.
     #[serde(default)]
-    pub bearing: BalanceBasis,
+    pub balance_basis: BalanceBasis,
     /// Treatment of the rounding remainder.
     #[serde(default)]
     pub remainder: Remainder,
@@ -150,7 +150,7 @@ pub struct Opening {
 
 /// Rates resolved once for a date range and reusable across accounts.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Quotes<'terms> {
+pub struct ResolvedRates<'terms> {
     pub(crate) terms: &'terms InterestTerms,
     /// Tier rates by date, followed by the overdraft rate if there is one.
     rates: Timeline<Vec<Rate>>,
@@ -162,13 +162,13 @@ pub struct Quotes<'terms> {
 impl InterestTerms {
     /// Resolves rates for `[from, to]`. The result depends on the account only with opening-day fixing or
     /// term tiers.
-    pub fn quotes(
+    pub fn resolve_rates(
         &self,
         posted: &PostedRates,
         opening: Opening,
         from: Date,
         to: Date,
-    ) -> Result<Quotes<'_>, RuleError> {
+    ) -> Result<ResolvedRates<'_>, RuleError> {
         let mut sources = self.rate.sources(opening.months)?;
         sources.extend(&self.overdraft);
         let rates = if self.fixing == Fixing::OpeningDay {
@@ -183,7 +183,7 @@ impl InterestTerms {
             from: since.from,
             value: since.value.first().copied().unwrap_or(Rate::ZERO),
         });
-        Ok(Quotes { terms: self, rates, tax: Timeline::new(tax.collect())?, through: to })
+        Ok(ResolvedRates { terms: self, rates, tax: Timeline::new(tax.collect())?, through: to })
     }
 }
 
@@ -267,7 +267,7 @@ impl BalanceBasis {
     }
 }
 
-impl<'terms> Quotes<'terms> {
+impl<'terms> ResolvedRates<'terms> {
     /// The terms these rates were resolved for.
     pub fn terms(&self) -> &'terms InterestTerms {
         self.terms

@@ -298,7 +298,7 @@ fn terms(interest: &Value) -> Option<DepositTerms> {
         settles_in,
         settles_on,
         compounds: interest["compounds"].as_bool()?,
-        whole_units: interest["bearing"] == "major_units",
+        whole_units: interest["balance_basis"] == "major_units",
         remainder: if interest["remainder"] == "dropped" { Remainder::Dropped } else { Remainder::Carried },
         tax: match &interest["tax"] {
             Value::Null => None,

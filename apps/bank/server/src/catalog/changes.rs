@@ -239,7 +239,7 @@ fn require_rates(line: &ProductLine, version: u32, from: Date, rates: &PostedRat
     let product = line.version(version).map_err(|error| invalid_product(&error))?;
     let opening = Opening { on: from, months: None };
     let known = match product.kind.interest() {
-        Some(interest) => interest.quotes(rates, opening, from, from).map(drop),
+        Some(interest) => interest.resolve_rates(rates, opening, from, from).map(drop),
         None => product.kind.sources().into_iter().try_for_each(|source| source.on(from, rates).map(drop)),
     };
     known.map_err(|error| {

@@ -322,10 +322,10 @@ fn blocked(rule: Rule, reason: impl Into<String>) -> Decision {
 pub(super) fn primary_terminated(view: &View) -> Option<Decision> {
     let status = &view.unit.status;
     let report = &view.reports.get(&status.home)?.report;
-    let led =
+    let was_promoted =
         matches!(report.data, DataState::Present { primary_epoch } if primary_epoch >= Some(status.epoch));
     let terminated =
-        report.revision >= view.unit.metadata.revision && led && surely_not_primary(&report.state);
+        report.revision >= view.unit.metadata.revision && was_promoted && surely_not_primary(&report.state);
     terminated.then(|| {
         fail_over(view, format!("the new primary in {} has stopped ({})", status.home, report.cause()))
     })

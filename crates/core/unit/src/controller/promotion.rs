@@ -83,9 +83,9 @@ pub(super) fn promote(
 /// True if the replica is reporting and can follow a new primary without a rewind or rebuild.
 fn will_follow(view: &View, dc: &DcId) -> bool {
     let Some(report) = view.fresh(dc) else { return false };
-    let never_led = matches!(report.data, DataState::Present { primary_epoch } if primary_epoch < Some(view.unit.status.epoch))
+    let never_promoted = matches!(report.data, DataState::Present { primary_epoch } if primary_epoch < Some(view.unit.status.epoch))
         && *dc != view.unit.status.home;
-    never_led && matches!(report.state, ReplicaState::Following { .. } | ReplicaState::Detached { .. })
+    never_promoted && matches!(report.state, ReplicaState::Following { .. } | ReplicaState::Detached { .. })
 }
 
 /// The number of standbys that must acknowledge a commit.
@@ -121,10 +121,10 @@ pub(super) fn start_serving(view: &View) -> Option<Decision> {
 /// that one, and a home's data is never replaced by a copy.
 pub(super) fn claims_to_prove(view: &View, detached: &BTreeMap<DcId, Detached>) -> Vec<Claim> {
     let status = &view.unit.status;
-    let never_led = |claim: &Claim| {
+    let never_promoted = |claim: &Claim| {
         claim.primary == status.home
             && claim.epoch.next() == status.epoch
             && detached.get(&status.home).is_some_and(|home| home.primary_epoch < Some(claim.epoch))
     };
-    status.claims.iter().filter(|claim| !never_led(claim)).cloned().collect()
+    status.claims.iter().filter(|claim| !never_promoted(claim)).cloned().collect()
 }

@@ -51,11 +51,11 @@ fn any_replica_claim(spec: &UnitSpec, epoch: Epoch, primary: DcId) -> Claim {
 
 /// The highest epoch that a replica's agent or its data has seen.
 fn highest_epoch(report: &ReplicaReport) -> Epoch {
-    let led = match report.data {
+    let promoted_epoch = match report.data {
         DataState::Present { primary_epoch } => primary_epoch.unwrap_or_default(),
         DataState::Absent => Epoch(0),
     };
-    report.epoch_seen.max(led)
+    report.epoch_seen.max(promoted_epoch)
 }
 
 /// True if the agent cannot read its replica, which differs from having none.
@@ -101,11 +101,13 @@ pub(super) fn recover_epoch(view: &View) -> Decision {
     }
     let highest =
         reports().map(|(_, report)| highest_epoch(report)).max().unwrap_or_default().max(recorded_epoch);
-    let led = |report: &ReplicaReport| match report.data {
+    let promoted_epoch = |report: &ReplicaReport| match report.data {
         DataState::Present { primary_epoch } => primary_epoch,
         DataState::Absent => None,
     };
-    let leader = reports().filter(|(_, report)| led(report).is_some()).max_by_key(|(_, report)| led(report));
+    let leader = reports()
+        .filter(|(_, report)| promoted_epoch(report).is_some())
+        .max_by_key(|(_, report)| promoted_epoch(report));
     let home = leader.map_or_else(|| status.home.clone(), |(dc, _)| dc.clone());
     let epoch = highest.next().next();
     let claims = vec![any_replica_claim(spec, highest, home.clone())];

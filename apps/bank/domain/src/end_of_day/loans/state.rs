@@ -299,16 +299,16 @@ impl LoanState {
         let overdue = overdue.fold(0, i64::saturating_add);
         let billed = self.instalments_open()?;
         let drawn = self.credit.as_mut().ok_or(ProcessingError::ProductMismatch)?;
-        let quotes = terms.interest.quotes(posted, Opening { on: day, months: None }, day, day)?;
+        let resolved = terms.interest.resolve_rates(posted, Opening { on: day, months: None }, day, day)?;
         let currency = drawn.accrual.currency();
         let next = tomorrow(day)?;
-        drawn.accrual.advance(next, Money::new(drawn.minor - overdue, currency), &quotes)?;
+        drawn.accrual.advance(next, Money::new(drawn.minor - overdue, currency), &resolved)?;
         let settlement = terms.interest.settlement;
         if settlement.next(day)? != Some(day) {
             return Ok(());
         }
         let due = settlement.next(next)?.ok_or(ProcessingError::OutOfRange)?;
-        let settled = drawn.accrual.settle(day, &quotes)?;
+        let settled = drawn.accrual.settle(day, &resolved)?;
         let opening_minor = drawn.minor - billed;
         let principal_minor = terms.minimum_payment.compute(opening_minor)?.min(opening_minor).max(0);
         // Billed interest is floored at zero.
@@ -456,8 +456,8 @@ impl LoanState {
         };
         // Billed interest is fully accrued.
         let billed = self.dues.iter().try_fold(0, |all, due| sum(all, due.instalment.interest_minor))?;
-        let quotes = terms.interest.quotes(posted, Opening { on: day, months: None }, day, day)?;
-        sum(billed, drawn.accrual.value(day, &quotes)?.rounded()?.max(0))
+        let resolved = terms.interest.resolve_rates(posted, Opening { on: day, months: None }, day, day)?;
+        sum(billed, drawn.accrual.value(day, &resolved)?.rounded()?.max(0))
     }
 
     /// Classifies the loan and updates its cumulative income and provision.

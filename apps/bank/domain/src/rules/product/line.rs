@@ -255,6 +255,6 @@ fn same_shape(old: &InterestTerms, new: &InterestTerms) -> bool {
         RateRule::WholeBalance(tiers) => (1, tiers.iter().map(|tier| tier.from_minor).collect()),
         RateRule::Marginal(tiers) => (2, tiers.iter().map(|tier| tier.from_minor).collect::<Vec<_>>()),
     };
-    let rest = |terms: &InterestTerms| (terms.fixing, terms.day_count, terms.settlement, terms.bearing);
+    let rest = |terms: &InterestTerms| (terms.fixing, terms.day_count, terms.settlement, terms.balance_basis);
     thresholds(&old.rate) == thresholds(&new.rate) && rest(old) == rest(new)
 }

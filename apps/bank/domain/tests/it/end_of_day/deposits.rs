@@ -38,7 +38,7 @@ fn terms() -> InterestTerms {
         day_count: DayCount::ThirtyE360,
         settlement: Settlement::CHINA_QUARTERLY,
         compounds: true,
-        bearing: BalanceBasis::MajorUnits,
+        balance_basis: BalanceBasis::MajorUnits,
         remainder: Remainder::Dropped,
         tax: Some(RateSource::Fixed("20%".parse().unwrap())),
         overdraft: None,

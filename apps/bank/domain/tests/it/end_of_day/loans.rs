@@ -345,7 +345,7 @@ fn credit() -> LoanRow {
         day_count: DayCount::Act360,
         settlement: Settlement::Monthly { day: 20 },
         compounds: false,
-        bearing: BalanceBasis::MinorUnits,
+        balance_basis: BalanceBasis::MinorUnits,
         remainder: Remainder::Carried,
         tax: None,
         overdraft: None,

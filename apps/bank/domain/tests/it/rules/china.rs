@@ -29,7 +29,7 @@ fn personal() -> InterestTerms {
         day_count: DayCount::Act360,
         settlement: Settlement::CHINA_QUARTERLY,
         compounds: true,
-        bearing: BalanceBasis::MajorUnits,
+        balance_basis: BalanceBasis::MajorUnits,
         remainder: Remainder::Dropped,
         tax: None,
         overdraft: None,
@@ -37,7 +37,7 @@ fn personal() -> InterestTerms {
 }
 
 fn corporate() -> InterestTerms {
-    InterestTerms { fixing: Fixing::EachDay, bearing: BalanceBasis::MinorUnits, ..personal() }
+    InterestTerms { fixing: Fixing::EachDay, balance_basis: BalanceBasis::MinorUnits, ..personal() }
 }
 
 fn posted(rates: &[(Date, &str)]) -> PostedRates {
@@ -83,12 +83,12 @@ fn quarterly_settlement_gives_57_72_and_yearly_57_60() {
     let yearly = run(&yearly, &PostedRates::default(), &[(opened, 1_000_000)], next_year).unwrap();
     assert_eq!((nets(&yearly), yearly.settled[0].tax.minor), (vec![5760], 1440));
     // Carrying the remainder instead of dropping it, and letting fen bear interest, changes nothing here.
-    for (remainder, bearing) in
+    for (remainder, balance_basis) in
         [(Remainder::Carried, BalanceBasis::MajorUnits), (Remainder::Carried, BalanceBasis::MinorUnits)]
     {
-        let other = InterestTerms { remainder, bearing, ..taxed.clone() };
+        let other = InterestTerms { remainder, balance_basis, ..taxed.clone() };
         let same = run(&other, &PostedRates::default(), &[(opened, 1_000_000)], next_year).unwrap();
-        assert_eq!(same.balance.minor, 1_005_772, "{remainder:?} {bearing:?}");
+        assert_eq!(same.balance.minor, 1_005_772, "{remainder:?} {balance_basis:?}");
     }
 }
 
@@ -134,11 +134,11 @@ fn closure_excludes_closing_day() {
         let mut replayed = run(&terms, &posted, &movements, date(2024, 5, 10)).unwrap();
         let on = date(2024, 5, 10);
         let opening = Opening { on: movements[0].0, months: None };
-        let quotes = terms.quotes(&posted, opening, opening.on, on).unwrap();
-        let closed = replayed.accrual.close(on, &quotes).unwrap();
+        let resolved = terms.resolve_rates(&posted, opening, opening.on, on).unwrap();
+        let closed = replayed.accrual.close(on, &resolved).unwrap();
         // 50 days of 100,000 yuan.
         assert_eq!(closed.interest.minor, fen, "{:?}", terms.fixing);
-        let again = replayed.accrual.settle(on, &quotes).unwrap_err();
+        let again = replayed.accrual.settle(on, &resolved).unwrap_err();
         assert_eq!(again, RuleError::NotAccruedTo { until: on, requested: date(2024, 5, 11) });
     }
 }
@@ -175,10 +175,10 @@ fn applies_balance_tiers() {
         let terms = InterestTerms { rate: rule, fixing: Fixing::EachDay, ..personal() };
         let day = date(2024, 4, 1);
         let opening = Opening { on: day, months: None };
-        let quotes = terms.quotes(&PostedRates::default(), opening, day, day).unwrap();
+        let resolved = terms.resolve_rates(&PostedRates::default(), opening, day, day).unwrap();
         let mut accrual = Accrual::start(day, Currency::CNY);
-        accrual.advance(date(2024, 4, 2), Money::new(minor, Currency::CNY), &quotes).unwrap();
-        accrual.value(day, &quotes).unwrap().rounded().unwrap()
+        accrual.advance(date(2024, 4, 2), Money::new(minor, Currency::CNY), &resolved).unwrap();
+        accrual.value(day, &resolved).unwrap().rounded().unwrap()
     };
     // Per day 100, 200 and 300 fen for 10,000,000.
     let cases = [(0, 0, 0), (4_999_900, 50, 50), (5_000_000, 100, 50), (10_000_000, 300, 150)];
@@ -204,10 +204,11 @@ fn applies_term_tiers_at_opening_rate() {
     };
     let earned = |months| {
         let (opened, until) = (date(2024, 7, 1), date(2024, 8, 6));
-        let quotes = terms.quotes(&posted, Opening { on: opened, months: Some(months) }, opened, until)?;
+        let resolved =
+            terms.resolve_rates(&posted, Opening { on: opened, months: Some(months) }, opened, until)?;
         let mut accrual = Accrual::start(opened, Currency::CNY);
-        accrual.advance(until, Money::new(10_000_000, Currency::CNY), &quotes)?;
-        accrual.value(until, &quotes)?.rounded()
+        accrual.advance(until, Money::new(10_000_000, Currency::CNY), &resolved)?;
+        accrual.value(until, &resolved)?.rounded()
     };
     // 36 days are a tenth of a year.
     assert_eq!((earned(3), earned(11), earned(12)), (Ok(10_500), Ok(10_500), Ok(15_500)));
@@ -230,17 +231,17 @@ fn errors_leave_accrual_unchanged() {
     let day = date(2024, 4, 1);
     let opening = Opening { on: day, months: None };
     let posted = posted(&[(date(2024, 4, 3), "0.36%")]);
-    assert!(matches!(terms.quotes(&posted, opening, day, day), Err(RuleError::NoValue { .. })));
-    let quotes = terms.quotes(&posted, opening, date(2024, 4, 3), date(2024, 4, 5)).unwrap();
+    assert!(matches!(terms.resolve_rates(&posted, opening, day, day), Err(RuleError::NoValue { .. })));
+    let resolved = terms.resolve_rates(&posted, opening, date(2024, 4, 3), date(2024, 4, 5)).unwrap();
     let mut accrual = Accrual::start(date(2024, 4, 3), Currency::CNY);
     let before = accrual.clone();
     let balance = Money::new(1, Currency::CNY);
-    let too_far = accrual.advance(date(2024, 4, 7), balance, &quotes).unwrap_err();
+    let too_far = accrual.advance(date(2024, 4, 7), balance, &resolved).unwrap_err();
     assert!(matches!(too_far, RuleError::NoValue { .. }));
     let yen = Money::new(1, "JPY".parse().unwrap());
-    assert!(matches!(accrual.advance(date(2024, 4, 4), yen, &quotes), Err(RuleError::Money(_))));
+    assert!(matches!(accrual.advance(date(2024, 4, 4), yen, &resolved), Err(RuleError::Money(_))));
     assert!(matches!(
-        accrual.advance(date(2024, 4, 2), balance, &quotes),
+        accrual.advance(date(2024, 4, 2), balance, &resolved),
         Err(RuleError::InvalidDateRange { .. })
     ));
     assert_eq!(accrual, before);

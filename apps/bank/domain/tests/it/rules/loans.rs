@@ -158,18 +158,19 @@ fn revolving_credit_accrues_daily() {
         day_count: DayCount::Act360,
         settlement: Settlement::Monthly { day: 20 },
         compounds: false,
-        bearing: BalanceBasis::MinorUnits,
+        balance_basis: BalanceBasis::MinorUnits,
         remainder: Remainder::Dropped,
         tax: None,
         overdraft: None,
     };
     let opening = Opening { on: date(2024, 3, 11), months: None };
-    let quotes = terms.quotes(&PostedRates::default(), opening, opening.on, date(2024, 3, 21)).unwrap();
+    let resolved =
+        terms.resolve_rates(&PostedRates::default(), opening, opening.on, date(2024, 3, 21)).unwrap();
     let mut accrual = Accrual::start(opening.on, Currency::CNY);
     for (to, drawn) in [(date(2024, 3, 14), 1_000_000), (date(2024, 3, 21), 400_000)] {
-        accrual.advance(to, Money::new(drawn, Currency::CNY), &quotes).unwrap();
+        accrual.advance(to, Money::new(drawn, Currency::CNY), &resolved).unwrap();
     }
-    assert_eq!(accrual.settle(date(2024, 3, 20), &quotes).unwrap().interest.minor, 1500 + 1400);
+    assert_eq!(accrual.settle(date(2024, 3, 20), &resolved).unwrap().interest.minor, 1500 + 1400);
 }
 
 fn owed() -> Vec<AmountDue> {

@@ -149,7 +149,7 @@ fn terms(case: &Case) -> (InterestTerms, PostedRates) {
         day_count: if case.year == 365 { DayCount::Act365F } else { DayCount::Act360 },
         settlement: Settlement::CHINA_QUARTERLY,
         compounds: true,
-        bearing: BalanceBasis::MinorUnits,
+        balance_basis: BalanceBasis::MinorUnits,
         remainder: if case.carried { Remainder::Carried } else { Remainder::Dropped },
         tax: None,
         overdraft: None,
@@ -169,7 +169,7 @@ fn flat(rate: &str, day_count: DayCount) -> InterestTerms {
         day_count,
         settlement: Settlement::AtEnd,
         compounds: false,
-        bearing: BalanceBasis::MinorUnits,
+        balance_basis: BalanceBasis::MinorUnits,
         remainder: Remainder::Carried,
         tax: None,
         overdraft: None,
@@ -191,8 +191,8 @@ proptest! {
         let (settled, open) = auditor.settle();
         let actual: Vec<i64> = replayed.settled.iter().map(|settled| settled.interest.minor).collect();
         prop_assert_eq!(actual, settled);
-        let quotes = terms.quotes(&posted, opening(), OPENED, until).unwrap();
-        let value = replayed.accrual.value(day(case.days - 1), &quotes).unwrap();
+        let resolved = terms.resolve_rates(&posted, opening(), OPENED, until).unwrap();
+        let value = replayed.accrual.value(day(case.days - 1), &resolved).unwrap();
         // Atoms are 1 / (10^10 · 26280): exactly the same fraction, not only the same fen.
         prop_assert_eq!(
             BigInt::from(value.atoms()) * &auditor.denominator,
@@ -212,17 +212,17 @@ proptest! {
             terms.fixing = Fixing::SettlementDay;
         }
         let end = day(730);
-        let quotes = terms.quotes(&PostedRates::default(), opening(), OPENED, end).unwrap();
+        let resolved = terms.resolve_rates(&PostedRates::default(), opening(), OPENED, end).unwrap();
         let balance = Money::new(minor, Currency::CNY);
         let mut whole = Accrual::start(OPENED, Currency::CNY);
-        whole.advance(end, balance, &quotes).unwrap();
+        whole.advance(end, balance, &resolved).unwrap();
         let mut pieces = Accrual::start(OPENED, Currency::CNY);
         let mut cuts = cuts;
         cuts.sort_unstable();
         for cut in cuts {
-            pieces.advance(day(cut), balance, &quotes).unwrap();
+            pieces.advance(day(cut), balance, &resolved).unwrap();
         }
-        pieces.advance(end, balance, &quotes).unwrap();
+        pieces.advance(end, balance, &resolved).unwrap();
         prop_assert_eq!(pieces, whole);
     }
 
@@ -233,17 +233,17 @@ proptest! {
         which in 0_usize..4,
     ) {
         let terms = flat(if negative { "-0.35%" } else { "0.35%" }, COUNTS[which]);
-        let quotes = terms.quotes(&PostedRates::default(), opening(), OPENED, day(200)).unwrap();
+        let resolved = terms.resolve_rates(&PostedRates::default(), opening(), OPENED, day(200)).unwrap();
         let mut accrual = Accrual::start(OPENED, Currency::CNY);
         let mut booked = 0;
         for (balance, number) in balances.iter().zip(1_i64..) {
-            accrual.advance(day(number), Money::new(*balance, Currency::CNY), &quotes).unwrap();
-            booked += accrual.book(day(number), &quotes).unwrap().minor;
-            let exact = accrual.value(day(number), &quotes).unwrap();
+            accrual.advance(day(number), Money::new(*balance, Currency::CNY), &resolved).unwrap();
+            booked += accrual.book(day(number), &resolved).unwrap().minor;
+            let exact = accrual.value(day(number), &resolved).unwrap();
             prop_assert_eq!(Ok(booked), exact.rounded());
         }
         // Nothing remains to be posted at settlement.
-        let settled = accrual.close(accrual.until(), &quotes).unwrap();
+        let settled = accrual.close(accrual.until(), &resolved).unwrap();
         prop_assert_eq!((settled.interest.minor, settled.unbooked.minor), (booked, 0));
     }
 
@@ -260,8 +260,8 @@ proptest! {
             let until = day(days);
             let mut replayed =
                 replay(&movements, opening(), Currency::CNY, until, &Timeline::always(terms), &PostedRates::default()).unwrap();
-            let quotes = terms.quotes(&PostedRates::default(), opening(), OPENED, until).unwrap();
-            let last = replayed.accrual.close(until, &quotes).unwrap();
+            let resolved = terms.resolve_rates(&PostedRates::default(), opening(), OPENED, until).unwrap();
+            let last = replayed.accrual.close(until, &resolved).unwrap();
             replayed.settled.iter().map(|settled| settled.interest.minor).sum::<i64>() + last.interest.minor
         };
         prop_assert_eq!(total(&often), total(&once));
@@ -275,10 +275,10 @@ proptest! {
     ) {
         let earned = |minor: i64, days: i64, rate: &str| {
             let terms = flat(rate, COUNTS[which]);
-            let quotes = terms.quotes(&PostedRates::default(), opening(), OPENED, day(days)).unwrap();
+            let resolved = terms.resolve_rates(&PostedRates::default(), opening(), OPENED, day(days)).unwrap();
             let mut accrual = Accrual::start(OPENED, Currency::CNY);
-            accrual.advance(day(days), Money::new(minor, Currency::CNY), &quotes).unwrap();
-            accrual.value(day(days), &quotes).unwrap()
+            accrual.advance(day(days), Money::new(minor, Currency::CNY), &resolved).unwrap();
+            accrual.value(day(days), &resolved).unwrap()
         };
         let base = earned(minor, days, "0.5%");
         prop_assert!(earned(minor + more, days, "0.5%") >= base);

@@ -18,7 +18,7 @@ fn with_conditions() -> Value {
     json!({"name": "Known", "currency": "CNY",
         "kind": {"type": "current", "interest": {
             "rate": {"single": {"fixed": "0.72%"}}, "fixing": "each_day", "day_count": "30E/360",
-            "settlement": {"quarterly": {"day": 20}}, "compounds": true, "bearing": "major_units",
+            "settlement": {"quarterly": {"day": 20}}, "compounds": true, "balance_basis": "major_units",
             "remainder": "dropped", "tax": {"fixed": "20%"}}},
         "fees": [
             {"event": "transfer", "amount": {"flat": {"minor": 100}}, "free_per_month": 1},

@@ -25,7 +25,7 @@ async fn accrues_and_balances_per_currency() {
     Teller::new(&admin, first).await;
     let product = json!({"name": "Dollars", "currency": "USD", "kind": {"type": "current", "interest": {
         "rate": {"single": {"fixed": "0.72%"}}, "fixing": "each_day", "day_count": "30E/360",
-        "settlement": {"quarterly": {"day": 20}}, "compounds": true, "bearing": "major_units",
+        "settlement": {"quarterly": {"day": 20}}, "compounds": true, "balance_basis": "major_units",
         "tax": {"fixed": "20%"}}}});
     let path = "/v1/products/personal-current.dollars";
     for (action, body) in [("versions", product), ("launches", json!({"version": 1, "from": first}))] {

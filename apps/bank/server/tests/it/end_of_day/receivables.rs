@@ -17,7 +17,7 @@ fn fee_product() -> Value {
     json!({"name": "Costly", "currency": "CNY",
         "kind": {"type": "current", "interest": {
             "rate": {"single": {"fixed": "0.72%"}}, "fixing": "each_day", "day_count": "30E/360",
-            "settlement": {"quarterly": {"day": 20}}, "compounds": true, "bearing": "major_units", "tax": {"fixed": "20%"}}},
+            "settlement": {"quarterly": {"day": 20}}, "compounds": true, "balance_basis": "major_units", "tax": {"fixed": "20%"}}},
         "fees": [{"event": "opening", "amount": {"flat": {"minor": 300}}}, {"event": "month", "amount": {"flat": {"minor": 500}}}]})
 }
 

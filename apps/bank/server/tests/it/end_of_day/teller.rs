@@ -34,7 +34,7 @@ impl<'a> Teller<'a> {
         let product = |compounds: bool, remainder: &str| {
             json!({"name": "Known", "currency": "CNY", "kind": {"type": "current", "interest": {
                 "rate": {"single": {"fixed": "0.72%"}}, "fixing": "each_day", "day_count": "30E/360",
-                "settlement": {"quarterly": {"day": 20}}, "compounds": compounds, "bearing": "major_units",
+                "settlement": {"quarterly": {"day": 20}}, "compounds": compounds, "balance_basis": "major_units",
                 "remainder": remainder, "tax": {"fixed": "20%"}}}})
         };
         for (code, document) in

@@ -152,7 +152,7 @@ fn deposit_terms(terms: &InterestTerms) -> DepositTerms {
         settles_in,
         settles_on,
         compounds: terms.compounds,
-        whole_units: terms.bearing == BalanceBasis::MajorUnits,
+        whole_units: terms.balance_basis == BalanceBasis::MajorUnits,
         remainder: match terms.remainder {
             terms::Remainder::Carried => Remainder::Carried,
             terms::Remainder::Dropped => Remainder::Dropped,

@@ -82,7 +82,7 @@ fn products(random: &mut Random) -> Vec<InterestTerms> {
         day_count: DayCount::Act360,
         settlement: Settlement::CHINA_QUARTERLY,
         compounds: true,
-        bearing: BalanceBasis::MajorUnits,
+        balance_basis: BalanceBasis::MajorUnits,
         remainder,
         tax: None,
         overdraft: Some(posted("corporate", "15%")),
@@ -92,7 +92,7 @@ fn products(random: &mut Random) -> Vec<InterestTerms> {
     let corporate = InterestTerms {
         rate: RateRule::Marginal(tiers.clone()),
         fixing: Fixing::EachDay,
-        bearing: BalanceBasis::MinorUnits,
+        balance_basis: BalanceBasis::MinorUnits,
         remainder: Remainder::Carried,
         ..personal.clone()
     };
