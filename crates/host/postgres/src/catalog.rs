@@ -103,7 +103,7 @@ self.role_sql(ROLE_AGENT),
     ) -> Result<(), PostgresError> {
         let intact =
             format!("SELECT {SCHEMA_DIGEST} = obj_description(to_regnamespace('dujiang'), 'pg_namespace')");
-        if flag(&session.row("verify the fence's objects", &intact).await?, 0) {
+        if flag(&session.prepared_row("verify the fence's objects", &intact).await?, 0) {
             return Ok(());
         }
         self.files.drift().record(FENCE, "altered object");
@@ -140,7 +140,7 @@ self.role_sql(ROLE_AGENT),
 
     /// Resets role and database defaults of protected parameters, and restores role attributes and passwords.
     pub(crate) async fn repair_roles(&self, session: &Session) -> Result<(), PostgresError> {
-        for row in session.rows("list role and database defaults", DEFAULTS).await? {
+        for row in session.prepared_rows("list role and database defaults", DEFAULTS).await? {
             let name = field::<String>(&row, 0).and_then(|pair| protected(&pair));
             if let (Some(name), Some(alter)) = (name, field::<String>(&row, 1)) {
                 self.files.drift().record(name, &alter);
@@ -150,7 +150,7 @@ self.role_sql(ROLE_AGENT),
         for role in [self.settings.application.as_str(), ROLE_REPLICATION, ROLE_AGENT] {
             let (digest, name) = (role_digest(role), literal(&identifier(role)));
             let intact = format!("SELECT {digest} = shobj_description(to_regrole({name}), 'pg_authid')");
-            if !flag(&session.row("verify a role", &intact).await?, 0) {
+            if !flag(&session.prepared_row("verify a role", &intact).await?, 0) {
                 self.files.drift().record(&format!("role {role}"), "ALTER ROLE");
                 session.rows("restore a role", &self.role_sql(role)).await?;
             }

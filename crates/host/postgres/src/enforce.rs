@@ -76,8 +76,11 @@ impl Replica {
     async fn terminate_blockers(&self, session: &Session) -> Result<(), PostgresError> {
         let role = literal(&identifier(self.settings.application.as_str()));
         let sql = format!("{BLOCKERS} AND usesysid = to_regrole({role})");
-        for pid in
-            session.rows("list blocking sessions", &sql).await?.iter().filter_map(|row| field::<i32>(row, 0))
+        for pid in session
+            .prepared_rows("list blocking sessions", &sql)
+            .await?
+            .iter()
+            .filter_map(|row| field::<i32>(row, 0))
         {
             tracing::warn!(unit = %self.settings.unit, pid, "terminating an application session whose locks block the agent");
             // Unlike `pg_terminate_backend`, a signal needs no lock. It fails only if the session has already ended.

@@ -86,7 +86,7 @@ impl Replica {
 
     async fn query_state(&self) -> Result<Process, PostgresError> {
         let session = self.session().await?;
-        let row = session.row("observe the database", OBSERVE).await?;
+        let row = session.prepared_row("observe the database", OBSERVE).await?;
         lock(&self.monitor).record_row(&row);
         for (index, name) in (8..).zip([SYNC_NAMES, "primary_conninfo", "primary_slot_name"]) {
             self.files.check_effective(name, field(&row, index).unwrap_or_default());
@@ -180,7 +180,7 @@ impl Replica {
 
 /// Standbys connected to a primary.
 pub(crate) async fn standbys(session: &Session) -> Result<BTreeMap<DcId, StandbyReport>, PostgresError> {
-    let rows = session.rows("list the standbys", STANDBYS).await?;
+    let rows = session.prepared_rows("list the standbys", STANDBYS).await?;
     let parse = |row: &SimpleQueryRow| {
         let report = StandbyReport {
             streaming: flag(row, 1),

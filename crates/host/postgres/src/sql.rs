@@ -1,15 +1,20 @@
 //! SQL sessions and quoting helpers. Timeouts are client-side, because a server blocked on I/O cannot enforce
 //! its own.
 
+use std::collections::BTreeSet;
 use std::fs::File;
+use std::hash::{BuildHasher, BuildHasherDefault, DefaultHasher};
 use std::net::SocketAddr;
 use std::os::fd::AsRawFd;
 use std::path::Path;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use dujiang_pki::postgres::Tls;
+use dujiang_service::lock;
 use tokio::net::UnixStream;
 use tokio::time::timeout;
+use tokio_postgres::error::SqlState;
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage, SimpleQueryRow};
 
 use crate::error::{PostgresError, file_error};
@@ -31,6 +36,8 @@ const OPTIONS: &str = "-c synchronous_commit=local -c search_path=pg_catalog,pg_
 #[derive(Debug)]
 pub(crate) struct Session {
     client: Client,
+    /// Hashes of the statements that [`Session::prepared_rows`] has prepared.
+    prepared: Mutex<BTreeSet<u64>>,
 }
 
 impl Session {
@@ -53,7 +60,7 @@ impl Session {
             // Errors surface through the client.
             let _ = connection.await;
         });
-        Ok(Self { client })
+        Ok(Self { client, prepared: Mutex::default() })
     }
 
     /// Connects through the Unix domain socket in the private data directory, with password authentication.
@@ -79,7 +86,7 @@ impl Session {
             // Errors surface through the client.
             let _ = connection.await;
         });
-        Ok(Self { client })
+        Ok(Self { client, prepared: Mutex::default() })
     }
 
     /// True if the connection is gone.
@@ -141,16 +148,47 @@ impl Session {
         self.rows_within(limit, operation, &sql).await
     }
 
+    /// Like [`Self::rows`], for a query that is polled: it is planned once per session. Planning a query on the
+    /// statistics views costs several times as much as executing it.
+    pub(crate) async fn prepared_rows(
+        &self,
+        operation: &'static str,
+        query: &str,
+    ) -> Result<Vec<SimpleQueryRow>, PostgresError> {
+        let hash = BuildHasherDefault::<DefaultHasher>::default().hash_one(query);
+        if !lock(&self.prepared).contains(&hash) {
+            // A concurrent or cancelled call may have prepared it already.
+            if let Err(error) = self.rows(operation, &format!("PREPARE q{hash:x} AS {query}")).await
+                && error.sqlstate() != Some(&SqlState::DUPLICATE_PSTATEMENT)
+            {
+                return Err(error);
+            }
+            lock(&self.prepared).insert(hash);
+        }
+        self.rows(operation, &format!("EXECUTE q{hash:x}")).await
+    }
+
+    /// Like [`Self::prepared_rows`], for a query that returns exactly one row.
+    pub(crate) async fn prepared_row(
+        &self,
+        operation: &'static str,
+        query: &str,
+    ) -> Result<SimpleQueryRow, PostgresError> {
+        only_row(operation, self.prepared_rows(operation, query).await?)
+    }
+
     /// Runs one statement that returns exactly one row.
     pub(crate) async fn row(
         &self,
         operation: &'static str,
         sql: &str,
     ) -> Result<SimpleQueryRow, PostgresError> {
-        let mut rows = self.rows(operation, sql).await?;
-        rows.pop()
-            .ok_or_else(|| PostgresError::State(format!("cannot {operation}: the query returned no row")))
+        only_row(operation, self.rows(operation, sql).await?)
     }
+}
+
+fn only_row(operation: &str, mut rows: Vec<SimpleQueryRow>) -> Result<SimpleQueryRow, PostgresError> {
+    rows.pop().ok_or_else(|| PostgresError::State(format!("cannot {operation}: the query returned no row")))
 }
 
 fn config(role: &str, password: &str, database: &str) -> Config {

@@ -84,7 +84,7 @@ impl Replica {
     async fn compare(&self, upstream: &Upstream) -> Result<(WalCompatibility, Vec<PathBuf>), PostgresError> {
         let none = Vec::new;
         let Process::Standby { position: Some(local), .. } = self.observe().await? else {
-            return Err(PostgresError::State("the exit of the local WAL is not known yet".to_owned()));
+            return Err(PostgresError::State("the end of the local WAL is not known yet".to_owned()));
         };
         let session = self.connect_upstream(upstream).await?;
         let history = upstream_history(&session).await?;
@@ -220,7 +220,7 @@ impl Replica {
         let deadline = Instant::now() + DETACH_TIMEOUT;
         let receivers = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walreceiver'";
         loop {
-            let rows = session.rows("find the receiver", receivers).await?;
+            let rows = session.prepared_rows("find the receiver", receivers).await?;
             let Some(row) = rows.first() else { return Ok(()) };
             // Signalled directly, because the startup process may be busy with replay.
             if let Some(pid) = field::<i32>(row, 0) {

@@ -70,7 +70,7 @@ impl Replica {
             }
             None => None,
         };
-        let clients = field(&connection.session.row("count the clients", CLIENTS).await?, 0);
+        let clients = field(&connection.session.prepared_row("count the clients", CLIENTS).await?, 0);
         let stats =
             ReplicaStats { transactions, connections: clients, connections_max: Some(config::CLIENTS_MAX) };
         Ok((stats, connection))
