@@ -149,7 +149,7 @@ class Dujiang:
 
     def writer(self, account, exclude):
         """A factory of probe clients that avoid the gateway of the data center that will fail."""
-        from probe import BankWriter  # Imported p99_ms because it needs psycopg2.
+        from probe import BankWriter  # Imported here because it needs psycopg2.
 
         gateways = self.gateways(exclude)
         return lambda number: BankWriter(gateways[number % len(gateways):] + gateways[:number % len(gateways)], account,

@@ -44,12 +44,15 @@ def on_private_host(runs):
             settings = json.dumps({"config": config, "devices": first["devices"]})
             incus("launch", first["config"]["volatile.base_image"], name, "--no-profiles", "--quiet", text=settings)
 
-        # The example's quota has space for seven more machines.
-        for number in range(min(runs, 7)):
+        for number in range(runs):
             for side, start in sorted({"ours": create, "peer": launch}.items(), reverse=number % 2 == 0):
                 started_at = time.monotonic()
                 start(f"m{number}")
                 seconds[side].append(time.monotonic() - started_at)
+            # Frees the pool's capacity for the next round.
+            ours.run("delete", "machine", f"emei-loans-dev-m{number}", "--yes")
+            ours.run("wait", "machine", f"emei-loans-dev-m{number}", "--for", "status.state=deleted")
+            incus("delete", "--force", f"m{number}")
     return seconds
 
 
