@@ -108,7 +108,7 @@ impl Accrual {
         let interest_base = resolved.terms.balance_basis.of(Money::zero(self.currency).checked_add(balance)?);
         match resolved.terms.fixing {
             Fixing::SettlementDay if interest_base >= 0 => {
-                next.accumulate_balance(to, interest_base, resolved)?
+                next.accumulate_balance(to, interest_base, resolved)?;
             }
             _ => {
                 for change in resolved.changes(self.until, to) {
