@@ -77,7 +77,7 @@ async fn detect_and_rebuild(a: &Node, b: &Node, expected: &str) {
 #[tokio::test]
 async fn rebuilds_after_file_damage() {
     let dir = temp_dir();
-    let (a, mut b, _lease) = pair(dir.path()).await;
+    let (a, mut b, _lease) = Box::pin(pair(dir.path())).await;
     let catalog = file_of(&a, "pg_authid").await;
     for (name, content, expected) in [
         ("global/pg_control", Some(""), "pg_control"),
@@ -102,7 +102,7 @@ async fn rebuilds_after_file_damage() {
 #[tokio::test]
 async fn detects_damaged_wal() {
     let dir = temp_dir();
-    let (a, mut b, _lease) = pair(dir.path()).await;
+    let (a, mut b, _lease) = Box::pin(pair(dir.path())).await;
     // A graceful stop advances the minimum recovery point past the damaged record; a crash does not.
     for (graceful, expected) in [(false, "was flushed up to"), (true, "consistent recovery point")] {
         execute(&a, "INSERT INTO public.t VALUES (2)").await;
@@ -131,7 +131,7 @@ async fn detects_damaged_wal() {
 #[tokio::test]
 async fn port_conflict_and_failed_copy_keep_data() {
     let dir = temp_dir();
-    let (a, b, _lease) = pair(dir.path()).await;
+    let (a, b, _lease) = Box::pin(pair(dir.path())).await;
     overwrite(&a.data().join(file_of(&a, "information_schema.sql_parts").await), 4096);
     b.replica.rebuild(&a.upstream(), Some(Timestamp::now())).await.unwrap_err();
     assert!(b.replica.health().last_request.unwrap().error.unwrap().contains("checksum"));
@@ -161,7 +161,7 @@ async fn port_conflict_and_failed_copy_keep_data() {
 #[tokio::test]
 async fn measures_and_resumes_paused_replay() {
     let dir = temp_dir();
-    let (a, b, _lease) = pair(dir.path()).await;
+    let (a, b, _lease) = Box::pin(pair(dir.path())).await;
     for (sql, mode) in [
         ("SELECT pg_wal_replay_pause()", ReplayMode::Paused),
         ("ALTER SYSTEM SET recovery_min_apply_delay = '1h'", ReplayMode::Delayed),

@@ -119,7 +119,7 @@ async fn reports_startup_errors() {
 #[tokio::test]
 async fn terminated_commit_is_not_acknowledged() {
     let dir = temp_dir();
-    let (a, b, _lease) = pair(dir.path()).await;
+    let (a, b, _lease) = Box::pin(pair(dir.path())).await;
     b.replica.detach().await.unwrap();
     let client = a.connect().await.unwrap();
     let waiting = tokio::spawn(async move { client.batch_execute("INSERT INTO t VALUES (1)").await });
@@ -150,7 +150,7 @@ async fn terminated_commit_is_not_acknowledged() {
 #[tokio::test]
 async fn confirmation_requires_new_flush() {
     let dir = temp_dir();
-    let (a, b, _lease) = pair(dir.path()).await;
+    let (a, b, _lease) = Box::pin(pair(dir.path())).await;
     a.replica.set_sync(&set(0, &[])).await.unwrap();
     // A frozen receiver is still listed as streaming for a while.
     let receiver = receiver(&b).await;
@@ -167,7 +167,7 @@ async fn confirmation_requires_new_flush() {
 #[tokio::test]
 async fn detach_waits_for_receiver_exit() {
     let dir = temp_dir();
-    let (a, b, _lease) = pair(dir.path()).await;
+    let (a, b, _lease) = Box::pin(pair(dir.path())).await;
     let receiver = receiver(&b).await;
     send(receiver, Signal::SIGSTOP);
     assert!(b.replica.detach().await.is_err());

@@ -77,7 +77,7 @@ impl Snapshot {
 #[tokio::test]
 async fn promotes_copy_without_side_effects() {
     let dir = temp_dir();
-    let (a, b, _lease) = pair(&dir).await;
+    let (a, b, _lease) = Box::pin(pair(&dir)).await;
     let (a_before, b_before) = (Snapshot::of(&a).await, Snapshot::of(&b).await);
     // The primary keeps committing throughout.
     let client = a.connect().await.unwrap();
@@ -119,7 +119,7 @@ async fn promotes_copy_without_side_effects() {
 #[tokio::test]
 async fn cancellation_removes_copy() {
     let dir = temp_dir();
-    let (_a, b, _lease) = pair(&dir).await;
+    let (_a, b, _lease) = Box::pin(pair(&dir)).await;
     let before = Snapshot::of(&b).await;
     let triggers = [
         ("pgdata.new", true),
@@ -145,7 +145,7 @@ async fn cancellation_removes_copy() {
 #[tokio::test]
 async fn next_agent_removes_orphaned_copy() {
     let dir = temp_dir();
-    let (a, b, _lease) = pair(&dir).await;
+    let (a, b, _lease) = Box::pin(pair(&dir)).await;
     let before = Snapshot::of(&b).await;
     for trigger in ["pgdata.new", "pgdata/.s.PGSQL"] {
         let scenario = Scenario::TestPromotion { replica: ReplicaRef::new(&b, dir.path()) };
@@ -178,7 +178,7 @@ async fn next_agent_removes_orphaned_copy() {
 #[tokio::test]
 async fn fails_if_standby_is_stopped() {
     let dir = temp_dir();
-    let (_a, b, _lease) = pair(&dir).await;
+    let (_a, b, _lease) = Box::pin(pair(&dir)).await;
     b.replica.stop_now().await.unwrap();
     let failed = promote_copy(b.replica.settings(), Epoch(2), pending(), |_| {}).await.unwrap_err();
     assert!(failed.chain().contains("pg_basebackup"), "{}", failed.chain());

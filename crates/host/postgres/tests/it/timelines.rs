@@ -103,7 +103,7 @@ fn histories(data: &Path) -> Vec<String> {
 #[tokio::test]
 async fn abandoned_timeline_requires_clone() {
     let dir = temp_dir();
-    let (b, c) = detached_standbys(dir.path()).await;
+    let (b, c) = Box::pin(detached_standbys(dir.path())).await;
 
     // Simulates `b` dying during its promotion under epoch 2: `c` has the switch segment and the history.
     let end = c.position().await;
@@ -293,7 +293,7 @@ async fn promotion_skips_timeline_without_wal() {
 #[tokio::test]
 async fn follow_clears_recovery_target() {
     let dir = temp_dir();
-    let (b, c) = detached_standbys(dir.path()).await;
+    let (b, c) = Box::pin(detached_standbys(dir.path())).await;
     let end = c.position().await;
     let _lease = promote_async(&b, 2).await;
     write_history(&c, end, 3);
@@ -309,7 +309,7 @@ async fn follow_clears_recovery_target() {
 #[tokio::test]
 async fn follow_removes_abandoned_history() {
     let dir = temp_dir();
-    let (b, c) = detached_standbys(dir.path()).await;
+    let (b, c) = Box::pin(detached_standbys(dir.path())).await;
     let end = c.position().await;
     write_history(&c, end, 3);
     c.replica.detach().await.unwrap();
