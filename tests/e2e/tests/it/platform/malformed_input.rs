@@ -113,7 +113,11 @@ async fn every_port_rejects_malformed_input() {
     assert_serving(&ports, &credentials).await;
     for kind in [Kind::Control, Kind::Agent, Kind::Guard, Kind::Gateway, Kind::Application] {
         for process in cluster.processes(&kind, None).unwrap() {
-            let rollup = procfs::process::Process::new(process.pid).unwrap().smaps_rollup().unwrap();
+            let rollup = match procfs::process::Process::new(process.pid).and_then(|it| it.smaps_rollup()) {
+                // A short-lived tool that exits during the scan is listed as an application.
+                Err(_) if !process.is_alive() => continue,
+                rollup => rollup.unwrap(),
+            };
             let pss = rollup.memory_map_rollup.0[0].extension.map["Pss"] / 1024;
             assert!(pss < PSS_KIB_MAX, "{kind:?} in {:?} holds {pss} KiB", process.dc);
         }
