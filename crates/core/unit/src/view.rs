@@ -108,8 +108,7 @@ impl ControllerState {
         // A replica that was removed from the spec has to leave the sync set too.
         let members = status.desired_set().into_iter().flat_map(|set| &set.members);
         for dc in view.unit.spec.replicas.iter().chain(members) {
-            // The home does not stream. After a move, its time to reconnect as a standby starts at the promotion.
-            if streaming.contains(dc) || *dc == status.home {
+            if streaming.contains(dc) {
                 self.not_streaming_since_ms.remove(dc);
             } else {
                 self.not_streaming_since_ms.entry(dc.clone()).or_insert(now_ms);

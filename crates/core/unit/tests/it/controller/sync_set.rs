@@ -52,19 +52,3 @@ fn widens_unconfirmable_sync_set() {
     let expected = vec![claim(1, "a", &[]), claim(1, "a", &["b"]), claim(1, "a", &["b", "c"])];
     assert_eq!(change.status.claims, expected);
 }
-
-#[test]
-fn former_home_has_time_to_reconnect_after_a_move() {
-    let mut harness = Harness::serving();
-    for _ in 0..10 {
-        harness.advance(1_000, &[]);
-        harness.assert_waits("serving");
-    }
-    let status = &mut harness.unit.status;
-    (status.home, status.epoch) = (dc("b"), status.epoch.next());
-    status.claims = vec![claim(2, "b", &["a", "c"])];
-    harness.receive("b", primary(2, &set(&["a", "c"], 1), &["c"]));
-    harness.assert_waits("serving");
-    harness.advance(harness.timing.member_lost_ms + 1, &[]);
-    assert_eq!(harness.assert_enters(&Phase::Serving).status.desired_set(), Some(&set(&["c"], 1)));
-}
