@@ -51,11 +51,15 @@ fn any_replica_claim(spec: &UnitSpec, epoch: Epoch, primary: DcId) -> Claim {
 
 /// The highest epoch that a replica's agent or its data has seen.
 fn highest_epoch(report: &ReplicaReport) -> Epoch {
-    let promoted_epoch = match report.data {
-        DataState::Present { primary_epoch } => primary_epoch.unwrap_or_default(),
-        DataState::Absent => Epoch(0),
-    };
-    report.epoch_seen.max(promoted_epoch)
+    report.epoch_seen.max(promoted_epoch(report).unwrap_or_default())
+}
+
+/// The highest epoch under which a replica's data was promoted, if any.
+fn promoted_epoch(report: &ReplicaReport) -> Option<Epoch> {
+    match report.data {
+        DataState::Present { primary_epoch } => primary_epoch,
+        DataState::Absent => None,
+    }
 }
 
 /// True if the agent cannot read its replica, which differs from having none.
@@ -101,10 +105,6 @@ pub(super) fn recover_epoch(view: &View) -> Decision {
     }
     let highest =
         reports().map(|(_, report)| highest_epoch(report)).max().unwrap_or_default().max(recorded_epoch);
-    let promoted_epoch = |report: &ReplicaReport| match report.data {
-        DataState::Present { primary_epoch } => primary_epoch,
-        DataState::Absent => None,
-    };
     let leader = reports()
         .filter(|(_, report)| promoted_epoch(report).is_some())
         .max_by_key(|(_, report)| promoted_epoch(report));
