@@ -6,9 +6,9 @@ MANIFEST ?= examples/two-regions.yaml
 DC ?= chengdu-1
 ARGS ?=
 # All release builds select the same packages, so that they share features and compiled dependencies.
-RELEASE := cargo build --release --locked $(addprefix -p dujiang-,cli bank bank-tools gateway iaas lists lab logs)
+RELEASE := cargo build --release --locked $(addprefix -p dujiang-,cli bank bank-tools fleet gateway iaas lists lab logs)
 
-.PHONY: help up down build release test test-engines test-full guide reference drill chaos bench bench-ledger bench-ledger-large bench-telemetry bench-end-of-day lint clean
+.PHONY: help up down build release package test test-engines test-full guide reference drill chaos bench bench-ledger bench-ledger-large bench-telemetry bench-end-of-day lint clean
 
 help: ## list the targets
 	@awk -F ':.*## ' '/^[a-z-]+:.*## / { printf "  make %-18s %s\n", $$1, $$2 }' Makefile
@@ -37,6 +37,9 @@ release: ## build fully optimized binaries
 	@scripts/build-console
 	$(RELEASE) --bin dujiang --bin dujiang-bank --bin dujiang-bank-tools
 
+package: release ## build a Debian package with a systemd unit and an SBOM
+	@scripts/package $(TARGET)/release $(TARGET)/debian
+
 test: ## unit and integration tests and the main whole-platform scenarios; ARGS=SUBSTRING selects tests
 	@scripts/install-deps test
 	@scripts/test default $(ARGS)
@@ -48,6 +51,7 @@ test-engines: ## short tests that need root or Incus
 
 test-full: ## all remaining tests: long whole-platform scenarios, API fuzzing and the guides
 	@scripts/install-deps test
+	@[ "$$(id -u)" -ne 0 ] || scripts/install-deps incus
 	@scripts/test full $(ARGS)
 	$(if $(ARGS),,@TARGET=$(TARGET) scripts/guide)
 
@@ -70,7 +74,7 @@ chaos: ## inject network, disk, clock and process faults; writes docs/reference/
 
 bench: release ## failover, gateway and cloud benchmarks against their peers
 	@scripts/install-deps bench
-	$(RELEASE) --example serve --example upstream --example rate
+	$(RELEASE) --example serve --example upstream --example rate --bin fleet
 	bench/run $(ARGS)
 
 bench-ledger: release ## transfers per second against pgbench's TPC-B

@@ -1,5 +1,5 @@
 /**
- * Browser test that adds a data center, a join token and a unit, against an API server. Prints the join command.
+ * Browser test that adds a data center, a host, a join token and a unit, against an API server. Prints the join command.
  * The users `admin` (administrator) and `li` (approver) have the given password; `wang` also exists.
  */
 import assert from 'node:assert/strict';
@@ -32,6 +32,17 @@ await runSteps({
     await heading(DC).waitFor();
   },
 
+  async 'adds a host'() {
+    await navigate('Hosts');
+    await button('Create host…').click();
+    await field('Name').fill(`${DC}a`);
+    await field('Data center').selectOption(DC);
+    await field('Address').fill('127.0.14.1');
+    await button('Save').click();
+    await heading(`${DC}a`).waitFor();
+    await checkPage('host');
+  },
+
   async 'creates a join token'() {
     await button('Create join token…').click();
     await checkPage('join');
@@ -45,7 +56,7 @@ await runSteps({
     await page.getByRole('listitem').filter({ hasText: 'Created by admin' }).getByText('Awaiting approval').waitFor();
     await checkPage('join-tokens');
     await link('Awaiting approval').click();
-    await page.getByRole('listitem').getByText(`Join a host to ${DC}`).waitFor();
+    await page.getByRole('listitem').getByText(`Let the host ${DC}a join`).waitFor();
     await signOut('admin');
   },
 

@@ -42,8 +42,9 @@ test('sorts unhealthy databases first', () => {
 
 test('derives database addresses', () => {
   const view = testUnit('unit-1', 'chengdu-1');
-  expect(databaseAddress(view, '127.0.11.0/24')).toBe('127.0.11.1:5401');
-  expect(databaseAddress(view, undefined)).toBeNull();
+  view.unit.status.placement = { 'chengdu-1': { host: 'chengdu-1a', port: 5401, region: 'chengdu' } };
+  expect(databaseAddress(view, 'chengdu-1')).toBe('chengdu-1a:5401');
+  expect(databaseAddress(view, 'chengdu-2')).toBeNull();
 });
 
 test('reports the worst data center state', () => {

@@ -1,6 +1,6 @@
 /** Tests the suggested values for a new unit. */
 import { expect, test } from 'vitest';
-import { freePort, freeSlots, nextUnitName } from '../src/model/unit-defaults';
+import { freeSlots, nextUnitName } from '../src/model/unit-defaults';
 import { testUnit } from './fixtures';
 
 const owning = (name: string, slots: string[], application = 'bank') => {
@@ -13,5 +13,5 @@ test('suggests unused slots, name and port', () => {
   expect(freeSlots(units, 'bank')).toEqual(['200-299', '301-15999']);
   expect(freeSlots(units, 'cards')).toEqual(['0-16383']);
   expect(freeSlots([owning('unit-1', ['0-16383'])], 'bank')).toEqual([]);
-  expect([nextUnitName(units), nextUnitName([]), freePort(units), freePort([])]).toEqual(['unit-11', 'unit-1', 5402, 5401]);
+  expect([nextUnitName(units), nextUnitName([])]).toEqual(['unit-11', 'unit-1']);
 });

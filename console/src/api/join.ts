@@ -3,16 +3,16 @@ import type { JoinToken, JoinTokenResponse } from './generated';
 import { ApiError, send } from './http';
 
 /** Returns the token's record and the shell command that joins a host. */
-export async function createJoinToken(dc: string, hours: number): Promise<{ command: string; token: JoinToken }> {
+export async function createJoinToken(host: string, hours: number): Promise<{ command: string; token: JoinToken }> {
   const { request, key } = await signingRequest();
-  const body = { dc, ttl_s: hours * 3_600, request: `${PEM_HEADER}\n${base64(request)}\n${PEM_FOOTER}\n` };
+  const body = { host, ttl_s: hours * 3_600, request: `${PEM_HEADER}\n${base64(request)}\n${PEM_FOOTER}\n` };
   const { token, certificate, control } = await send<JoinTokenResponse>('POST', '/v1/tokens', body);
   const parts = [certificate.certificate, certificate.ca_certificate].map((pem) => pem.replace(/-----[^-]+-----|\s/g, ''));
   const secret = `dujiang-join-1.${[...parts, base64(key)].join('.')}`;
-  const file = `${dc}.token`;
+  const file = `${host}.token`;
   // A shell builtin writes the secret to a file, which keeps it out of the process list.
   const write = `(umask 077; echo '${secret}' > ${file})`;
-  return { command: `${write} && dujiang agent --dc ${dc} --control ${control.join(',')} --join ${file}`, token };
+  return { command: `${write} && dujiang join ${file} --control ${control.join(',')}`, token };
 }
 
 const [PEM_HEADER, PEM_FOOTER] = ['-----BEGIN CERTIFICATE REQUEST-----', '-----END CERTIFICATE REQUEST-----'];

@@ -1,8 +1,6 @@
-<!-- Overview tab of a data center: host metrics, databases, instances, operations, join tokens and logs. -->
+<!-- Overview tab of a data center: host metrics, databases, instances, operations and logs. -->
 <script lang="ts">
   import { live } from '../api/live.svelte';
-  import { session } from '../api/session.svelte';
-  import JoinTokens from '../components/access/JoinTokens.svelte';
   import RelatedOperations from '../components/operations/RelatedOperations.svelte';
   import DatabaseTable from '../components/resources/DatabaseTable.svelte';
   import InstanceTable from '../components/resources/InstanceTable.svelte';
@@ -34,5 +32,4 @@
 <Section title={t().nav.databases}><DatabaseTable items={databases} /></Section>
 <InstanceTable items={live.instances.filter(({ dc }) => dc === name)} />
 <RelatedOperations plural="datacenters" names={[name]} />
-{#if session.can('tokens.read')}<JoinTokens dc={name} />{/if}
 <RecentLogs dc={name} />

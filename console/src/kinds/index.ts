@@ -9,11 +9,13 @@ import { DATA_CENTER_TONES, dataCenterState } from '../model/datacenter';
 import { formatBytes, formatTime } from '../model/format';
 import { type Resource, type ResourceDraft, formatValue, resolvePointer } from '../model/resource';
 import { type Tone, failoverRisk, isDegraded, observedDurability, replicationMode, standbysOf, unitState, unitTone } from '../model/unit';
-import { freePort, freeSlots, nextUnitName } from '../model/unit-defaults';
+import { freeSlots, nextUnitName } from '../model/unit-defaults';
 import ApplicationActions from './ApplicationActions.svelte';
 import ApplicationOverview from './ApplicationOverview.svelte';
 import DataCenterActions from './DataCenterActions.svelte';
 import DataCenterOverview from './DataCenterOverview.svelte';
+import HostActions from './HostActions.svelte';
+import HostOverview from './HostOverview.svelte';
 import InvoiceOverview from './InvoiceOverview.svelte';
 import MachineActions from './MachineActions.svelte';
 import SnapshotActions from './SnapshotActions.svelte';
@@ -61,8 +63,8 @@ const units: KindExtension = {
     const [application = ''] = Object.keys(live.applications);
     const replicas = live.applications[application]?.spec.data_centers ?? [];
     const { failover, buffers_mb } = live.units[0]?.spec ?? {};
-    const unused = { slots: freeSlots(live.units, application), port: freePort(live.units) };
-    const spec = { application, home: replicas[0], replicas, ...unused, durability: 'synchronous', failover, buffers_mb };
+    const slots = freeSlots(live.units, application);
+    const spec = { application, home: replicas[0], replicas, slots, durability: 'synchronous', failover, buffers_mb };
     return { metadata: { name: nextUnitName(live.units) }, spec };
   },
   Overview: UnitOverview,
@@ -114,6 +116,7 @@ type DocumentComponent = Component<{ resource: Resource }>;
 
 /** Extensions that need only the resource's document. */
 export const DOCUMENT_EXTENSIONS: Record<string, { Actions?: DocumentComponent; Overview?: DocumentComponent }> = {
+  hosts: { Actions: HostActions, Overview: HostOverview },
   machines: { Actions: MachineActions },
   snapshots: { Actions: SnapshotActions },
   invoices: { Overview: InvoiceOverview },

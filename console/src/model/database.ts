@@ -39,7 +39,7 @@ export function rebuildProgress(view: UnitView, { dc, epoch, requested_at }: Reb
 }
 
 /** The listen address: the first host address of the data center's network, with the unit's port. */
-export function databaseAddress({ unit }: UnitView, network: string | undefined): string | null {
-  const parts = /^(\d+\.\d+\.\d+)\.(\d+)\//.exec(network ?? '');
-  return parts ? `${parts[1]}.${Number(parts[2]) + 1}:${unit.spec.port}` : null;
+export function databaseAddress({ unit }: UnitView, dc: string): string | null {
+  const placement = unit.status.placement?.[dc];
+  return placement ? `${placement.host}:${placement.port}` : null;
 }

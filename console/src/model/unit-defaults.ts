@@ -2,7 +2,6 @@
 import type { Unit } from '../api/generated';
 
 const SLOT_COUNT = 16_384;
-const PORT_MIN = 5_401;
 
 /** The application's unassigned slot ranges. */
 export function freeSlots(units: Unit[], application: string): string[] {
@@ -18,9 +17,6 @@ export function freeSlots(units: Unit[], application: string): string[] {
   }
   return free;
 }
-
-/** The port after the highest one in use. */
-export const freePort = (units: Unit[]) => Math.max(PORT_MIN - 1, ...units.map(({ spec }) => spec.port)) + 1;
 
 /** The next name in the sequence `unit-1`, `unit-2`. */
 export function nextUnitName(units: Unit[]): string {

@@ -49,7 +49,7 @@
     items={[
       [t().fields.unit, unit, pathTo('units', unit)],
       [t().fields.dc, dc, pathTo('datacenters', dc)],
-      [t().fields.address, databaseAddress(view, live.datacenters[dc]?.spec.network)],
+      [t().fields.address, databaseAddress(view, dc)],
       ['PostgreSQL', live.status?.agents[dc]?.versions?.['postgresql']],
       [t().fields.last_report, replica.age_ms == null ? '–' : t().ago(replica.age_ms)],
       [t().fields.replayed, replica.report?.replayed],

@@ -84,6 +84,12 @@ impl Cluster {
         Self::create(binaries()?, None, networks)
     }
 
+    /// An empty data directory for another host of this platform. This cluster's monitor includes its replicas.
+    pub fn another_machine(&self) -> Result<Self, Failure> {
+        let networks = Networks { prefix: self.networks.prefix.clone(), launchers: Vec::new(), claim: None };
+        Self::create(self.bin_dir.clone(), None, networks).inspect(|other| self.primaries.add(&other.data))
+    }
+
     fn create(bin_dir: PathBuf, lock: Option<File>, networks: Networks) -> Result<Self, Failure> {
         let dir = tempfile::Builder::new().prefix("dujiang-cluster-").tempdir();
         let dir = dir.map_err(failed("create a temporary directory"))?;

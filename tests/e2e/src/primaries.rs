@@ -46,11 +46,12 @@ pub struct PrimaryMonitor(Arc<Mutex<History>>);
 impl PrimaryMonitor {
     /// Starts sampling the platform in the directory `data`, which need not exist yet.
     pub fn start(data: &Path) -> Self {
-        let history = Arc::new(Mutex::new(History::default()));
-        let (weak, data) = (Arc::downgrade(&history), data.to_owned());
+        let history = Arc::new(Mutex::new(History { dirs: vec![data.to_owned()], ..History::default() }));
+        let weak = Arc::downgrade(&history);
         thread::spawn(move || {
             loop {
-                let replicas = scan(&data);
+                let Some(dirs) = weak.upgrade().map(|history| lock(&history).dirs.clone()) else { return };
+                let replicas = scan(&dirs);
                 for _ in 0..SAMPLES_PER_SCAN {
                     let Some(history) = weak.upgrade() else { return };
                     lock(&history).sample(&replicas);
@@ -59,6 +60,11 @@ impl PrimaryMonitor {
             }
         });
         Self(history)
+    }
+
+    /// Also samples the replicas in the data directory of another host.
+    pub fn add(&self, data: &Path) {
+        lock(&self.0).dirs.push(data.to_owned());
     }
 
     /// All intervals observed so far, ordered by start.
@@ -92,6 +98,8 @@ type Replicas = BTreeMap<UnitId, Vec<(DcId, PathBuf)>>;
 
 #[derive(Debug, Default)]
 struct History {
+    /// The data directories.
+    dirs: Vec<PathBuf>,
     intervals: Vec<PrimaryInterval>,
     /// Index into `intervals` for each replica that was a primary in the last sample.
     open: BTreeMap<(UnitId, DcId), usize>,
@@ -127,10 +135,10 @@ impl History {
     }
 }
 
-fn scan(data: &Path) -> Replicas {
+fn scan(dirs: &[PathBuf]) -> Replicas {
     let name = |path: &Path| path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let mut replicas = Replicas::new();
-    for dc_dir in subdirs(&data.join("dc")).unwrap_or_default() {
+    for dc_dir in dirs.iter().flat_map(|data| subdirs(&data.join("dc")).unwrap_or_default()) {
         for replica in subdirs(&dc_dir.join("units")).unwrap_or_default() {
             if let (Ok(dc), Ok(unit)) = (DcId::new(name(&dc_dir)), UnitId::new(name(&replica))) {
                 replicas.entry(unit).or_default().push((dc, replica.join("pgdata")));
@@ -181,6 +189,6 @@ mod tests {
         let data = tempfile::tempdir().unwrap();
         let monitor = PrimaryMonitor::start(data.path());
         let _processes = ["a", "b"].map(|dc| fake_primary(data.path(), dc));
-        lock(&monitor.0).sample(&scan(data.path()));
+        lock(&monitor.0).sample(&scan(&[data.path().to_owned()]));
     }
 }

@@ -208,7 +208,6 @@ fn configure_network(network: usize) -> Result<(Tun, String), LabError> {
     // Agent, gateway and databases use .1; application instances use .10.
     ip(&["link", "set", "lo", "up"])?;
     ip(&["addr", "add", &format!("{net}.1/32"), "dev", DEVICE])?;
-    ip(&["addr", "add", &format!("{net}.10/32"), "dev", DEVICE])?;
     ip(&["link", "set", DEVICE, "up"])?;
     let all = format!("{}.{}.0.0/16", PREFIX[0], PREFIX[1]);
     ip(&["route", "add", &all, "dev", DEVICE, "src", &format!("{net}.1")])?;

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use dujiang_api::report::{ReplicaReport, ReplicaState};
-use dujiang_api::unit::{Durability, Phase, UnitStatus};
+use dujiang_api::unit::{Durability, FailureDomain, Phase, UnitStatus};
 use dujiang_api::{Epoch, Lsn, Position};
 use dujiang_unit::election::{Detached, complete};
 
 use crate::actions::setting_of;
 use crate::postgres::{Content, RecordKind, Setting};
-use crate::topology::{DC_COUNT, Dc, Proc, ReplicaId, dc_id, unit_id};
+use crate::topology::{DC_COUNT, Dc, Proc, ReplicaId, dc_id, region_id, unit_id};
 use crate::world::World;
 
 /// Acknowledgements that each unit's clients must receive after healing.
@@ -229,6 +229,13 @@ impl World {
                 )
             });
         }
+        let is_regional = self.control.unit(at.unit).spec.failure_domain == FailureDomain::Region;
+        let shares_domain = |dc: &Dc| *dc == at.dc || is_regional && region_id(*dc) == region_id(at.dc);
+        if let Some(dc) = waited.list().find(shares_domain) {
+            self.violate("a standby in the primary's failure domain never acknowledges", || {
+                format!("{at} accepts an acknowledgement from {}", dc_id(dc))
+            });
+        }
     }
 
     /// A database has been promoted under an epoch.
@@ -321,7 +328,9 @@ impl World {
             if self.db(at).receiver.is_none() {
                 return Err(format!("the replica in {} does not follow", dc_id(dc)));
             }
-            if record.spec.durability == Durability::Synchronous && !set.names(dc) {
+            let shares_region = record.spec.failure_domain == FailureDomain::Region
+                && status.placement[&status.home].region == region_id(dc);
+            if record.spec.durability == Durability::Synchronous && !shares_region && !set.names(dc) {
                 return Err(format!("the replica in {} is not in the sync set", dc_id(dc)));
             }
         }

@@ -3,6 +3,7 @@
 //!
 //! **A unit can make progress** if the control plane runs, every data center is *healthy* or *down*, at least
 //! two are healthy (including the home of an initializing unit), and their data proves the record's claims.
+//! A unit whose failure domain is the region also needs a healthy data center in each of two regions.
 //!
 //! *Healthy*: the agent runs and is connected to the control plane, the database and guard are not paused,
 //! the disk responds, WAL flows to and from the other healthy data centers, and slow replay has caught up.
@@ -22,13 +23,13 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::unit::Phase;
+use dujiang_api::unit::{FailureDomain, Phase};
 use dujiang_unit::election::complete;
 
 use crate::network::Channel;
 use crate::postgres::Process;
 use crate::state::liveness::{Availability, Situation, bound};
-use crate::topology::{CONTROL_SITE, DC_COUNT, Dc, Proc, ReplicaId, dc_id, dc_index, unit_id};
+use crate::topology::{CONTROL_SITE, DC_COUNT, Dc, Proc, ReplicaId, dc_id, dc_index, region_id, unit_id};
 use crate::trace::{Micros, SECOND};
 use crate::world::World;
 
@@ -118,6 +119,10 @@ impl World {
         let linked = |dc: &Dc| healthy.iter().all(|other| self.linked(Channel::Replication, *dc, *other));
         if healthy.len() < 2 || availability.contains(&Availability::Degraded) || !healthy.iter().all(linked)
         {
+            return None;
+        }
+        let is_regional = self.control.unit(unit).spec.failure_domain == FailureDomain::Region;
+        if is_regional && healthy.iter().all(|dc| region_id(*dc) == region_id(healthy[0])) {
             return None;
         }
         let status = &self.control.unit(unit).status;

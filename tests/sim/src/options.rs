@@ -18,12 +18,21 @@ pub enum Scenario {
     Everything,
     /// As with crashes, and the store is replaced by a backup of an earlier moment.
     Restored,
+    /// As with everything, and synchronous units must survive the loss of a region.
+    Regions,
 }
 
 impl Scenario {
     /// All scenarios.
-    pub const ALL: [Self; 6] =
-        [Self::Calm, Self::Moves, Self::Crashes, Self::Partitions, Self::Everything, Self::Restored];
+    pub const ALL: [Self; 7] = [
+        Self::Calm,
+        Self::Moves,
+        Self::Crashes,
+        Self::Partitions,
+        Self::Everything,
+        Self::Restored,
+        Self::Regions,
+    ];
 
     /// True if the scenario injects faults.
     pub fn has_faults(self) -> bool {
@@ -32,12 +41,12 @@ impl Scenario {
 
     /// True if processes and machines fail.
     pub fn crashes(self) -> bool {
-        matches!(self, Self::Crashes | Self::Everything | Self::Restored)
+        matches!(self, Self::Crashes | Self::Everything | Self::Restored | Self::Regions)
     }
 
     /// True if the network fails.
     pub fn cuts(self) -> bool {
-        matches!(self, Self::Partitions | Self::Everything)
+        matches!(self, Self::Partitions | Self::Everything | Self::Regions)
     }
 
     /// True if the store is replaced by a backup.

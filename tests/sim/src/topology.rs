@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use dujiang_api::{DcId, UnitId};
+use dujiang_api::{DcId, RegionId, UnitId};
 
 /// Data centers of the simulated platform.
 pub const DC_COUNT: usize = 3;
@@ -19,10 +19,16 @@ pub type Dc = usize;
 pub type Site = usize;
 
 const DC_NAMES: [&str; DC_COUNT] = ["chengdu-1", "chengdu-2", "guiyang-1"];
+const DC_REGIONS: [&str; DC_COUNT] = ["chengdu", "chengdu", "guiyang"];
 
 /// The name of a data center.
 pub fn dc_id(dc: Dc) -> DcId {
     DcId::new(DC_NAMES[dc]).unwrap_or_else(|_| unreachable!("the names are valid"))
+}
+
+/// The region of a data center.
+pub fn region_id(dc: Dc) -> RegionId {
+    RegionId::new(DC_REGIONS[dc]).unwrap_or_else(|_| unreachable!("the names are valid"))
 }
 
 /// The index of a data center, if it exists.

@@ -1,12 +1,16 @@
 //! Runs `dujiang-bank audit`, which recomputes balances, interest and the general ledger from the entries.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::io;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dujiang_api::{DcId, UnitId};
-use dujiang_drill::environment::Environment;
+use dujiang_drill::environment::{Environment, ReplicaEndpoint};
 use dujiang_drill::protocol::{Findings, count};
+use dujiang_service::files;
 use serde::Deserialize;
+use serde_json::json;
 use tokio::process::Command;
 
 /// The auditor omits a unit whose database is too busy to respond.
@@ -64,12 +68,40 @@ pub(crate) async fn run(environment: &Environment, homes: &BTreeSet<&DcId>) -> F
 }
 
 async fn audit(environment: &Environment, dc: &DcId) -> Result<BTreeMap<UnitId, UnitAudit>, String> {
-    let dir = environment.data.join("dc").join(dc.as_str());
+    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
     let mut command = Command::new(&environment.command);
-    command.args(["audit", "-o", "json", "--units"]).arg(dir.join("units.json"));
-    command.arg("--secret").arg(environment.data.join("secret"));
-    command.arg("--identity").arg(dir.join(format!("identity/application-{}.pem", environment.application)));
+    command.args(["audit", "-o", "json"]);
+    for (option, path) in connection_files(environment, dc, dir.path()).map_err(|error| error.to_string())? {
+        command.arg(option).arg(path);
+    }
     let output = command.output().await.map_err(|error| error.to_string())?;
     serde_json::from_slice(&output.stdout)
         .map_err(|error| format!("{error}: {}", String::from_utf8_lossy(&output.stderr).trim()))
+}
+
+/// Writes the files with which the auditor connects to the replicas in `dc`, and returns each with its option.
+fn connection_files(
+    environment: &Environment,
+    dc: &DcId,
+    dir: &Path,
+) -> io::Result<[(&'static str, PathBuf); 3]> {
+    let (mut units, mut passwords, mut identity) = (Vec::new(), BTreeMap::new(), PathBuf::new());
+    for (name, unit) in &environment.units {
+        let Some(ReplicaEndpoint { host, port, database, user, password, certificate }) =
+            unit.replicas.get(dc)
+        else {
+            continue;
+        };
+        units.push(
+            json!({"unit": name, "application": database, "host": host, "port": port, "database": database,
+            "role": user, "slots": unit.slots}),
+        );
+        passwords.insert(name, BTreeMap::from([(user, password)]));
+        identity.clone_from(certificate);
+    }
+    let (units_file, keyring) = (dir.join("units.json"), dir.join("keyring.json"));
+    files::write_json(&units_file, &json!({"dc": dc, "mesh": "", "units": units}))?;
+    let keys = json!({"passwords": passwords, "message_key": ""}).to_string();
+    files::write_durably(&keyring, keys.as_bytes(), files::MODE_SECRET)?;
+    Ok([("--units", units_file), ("--secret", keyring), ("--identity", identity)])
 }

@@ -20,8 +20,8 @@ use crate::verify::source::{Primary, UnitSource, primaries};
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Blocks only the last step of end-of-day processing.
-const BLOCK_CLOSING: &str = "BEGIN; LOCK TABLE closed_days IN SHARE MODE";
+/// Blocks only the last step of end-of-day processing. Unlike a table lock, it needs no write privilege.
+const BLOCK_CLOSING: &str = "BEGIN; SELECT pg_advisory_xact_lock(1684826988, 7)";
 const IS_REPLICATED: &str =
     "SELECT coalesce(bool_and(flush_lsn >= $1::text::pg_lsn), false) FROM pg_stat_replication";
 /// NULL until the day is closed. A day's interest is booked on the following day.

@@ -72,9 +72,8 @@ async fn run_workload() -> Result<Findings, Failure> {
 
 async fn check(CheckRequest { environment, journal, lost }: CheckRequest) -> Result<Findings, Failure> {
     let options = verify::Options { lost, ..verify::Options::default() };
-    let report =
-        verify::verify(&UnitSource::all(&environment), Some(&Journal::read(&journal)?), options, |_| {})
-            .await?;
+    let journal = journal.as_deref().map(Journal::read).transpose()?;
+    let report = verify::verify(&UnitSource::all(&environment), journal.as_ref(), options, |_| {}).await?;
     let audit = audit::run(&environment, &report.units.values().map(|unit| &unit.dc).collect()).await;
     let counts = report.journal.unwrap_or_default();
     let unknown = counts.unknown_done + counts.unknown_not_done;

@@ -1,7 +1,7 @@
 //! `dujiang-bank-tools`: load generation, ledger verification and drill hooks for the bank.
 
 use std::io::{self, Write as _};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -12,15 +12,17 @@ use dujiang_bank_tools::operations::Journal;
 use dujiang_bank_tools::verify::{self, JournalReport, Report, UnitSource};
 use dujiang_bank_tools::workload::{self, Mix};
 use dujiang_bank_tools::{load, losses, saturate};
+use dujiang_client::Client;
 use dujiang_devcluster::{Failure, parse_duration};
 use dujiang_drill::environment::Environment;
 use dujiang_drill::journal;
 use dujiang_drill::summary::Summary;
+use dujiang_pki::Identity;
 use serde::Serialize;
 
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Load and verify the bank on a local Dujiang platform
+/// Load and verify the bank on a Dujiang platform
 #[derive(Parser)]
 #[command(
     version,
@@ -35,6 +37,19 @@ struct Cli {
     /// The platform's data directory [default: that of `dujiang`]
     #[arg(long, global = true, env = "DUJIANG_DATA", value_name = "DIR")]
     data: Option<PathBuf>,
+    /// Control server URLs, comma-separated, to load a platform on other machines
+    #[arg(
+        long,
+        global = true,
+        env = "DUJIANG_CONTROL",
+        value_name = "URL",
+        value_delimiter = ',',
+        requires = "identity"
+    )]
+    control: Vec<String>,
+    /// PEM file with the operator's certificate, for --control
+    #[arg(long, global = true, env = "DUJIANG_IDENTITY", value_name = "FILE")]
+    identity: Option<PathBuf>,
     /// The name of the bank's application
     #[arg(long, global = true, default_value = "bank")]
     application: String,
@@ -84,7 +99,7 @@ struct VerifyArgs {
     #[arg(long)]
     complete_history: bool,
     /// After a forced promotion: count postings in loss manifests as lost instead of as violations
-    #[arg(long)]
+    #[arg(long, conflicts_with = "control")]
     accept_losses: bool,
     /// How long to wait for messages in flight once their number stops falling
     #[arg(long, value_name = "TIME", default_value = "60s", value_parser = parse_duration)]
@@ -99,7 +114,7 @@ async fn main() -> ExitCode {
         Command::Load(args) => cli.load(args).await,
         Command::Verify(args) => cli.verify(args).await,
         Command::Saturate(args) => {
-            async { print(&saturate::run(args, &cli.environment()?).await?.to_string()) }.await
+            async { print(&saturate::run(args, &cli.environment().await?).await?.to_string()) }.await
         }
         Command::Hook { hook } => hook.serve().await,
     };
@@ -113,12 +128,20 @@ async fn main() -> ExitCode {
 }
 
 impl Cli {
-    fn environment(&self) -> Result<Environment, Failure> {
-        Environment::open(&dujiang_devcluster::data_dir::locate(self.data.as_deref())?, &self.application)
+    async fn environment(&self) -> Result<Environment, Failure> {
+        let Some(file) = self.identity.as_ref().filter(|_| !self.control.is_empty()) else {
+            return Environment::open(
+                &dujiang_devcluster::data_dir::locate(self.data.as_deref())?,
+                &self.application,
+            );
+        };
+        let client =
+            Client::new(&self.control, &Identity::from_file(file).map_err(Failure::file("read", file))?)?;
+        Environment::fetch(&client, Path::new("."), Some(&self.application)).await?.with_token(&client).await
     }
 
     async fn load(&self, args: &LoadArgs) -> Result<(), Failure> {
-        let environment = self.environment()?;
+        let environment = self.environment().await?;
         let path = self
             .journal
             .clone()
@@ -144,7 +167,7 @@ impl Cli {
     }
 
     async fn verify(&self, args: &VerifyArgs) -> Result<(), Failure> {
-        let environment = self.environment()?;
+        let environment = self.environment().await?;
         let default = journal::default_path(&environment.data, &self.application);
         let path = self.journal.clone().or((args.complete_history || default.exists()).then_some(default));
         let journal = path.as_deref().map(Journal::read).transpose()?;

@@ -1,4 +1,4 @@
-<!-- Lists, creates and revokes the tokens with which a host joins a data center. -->
+<!-- Lists, creates and revokes the tokens with which a host joins the platform. -->
 <script lang="ts">
   import type { JoinToken, JoinTokenList } from '../../api/generated';
   import { apiPath, get, send } from '../../api/http';
@@ -14,7 +14,7 @@
   import FormDialog from '../ui/FormDialog.svelte';
   import Section from '../ui/Section.svelte';
 
-  let { dc }: { dc: string } = $props();
+  let { host }: { host: string } = $props();
 
   const POLL_MS = 5_000;
 
@@ -24,11 +24,11 @@
   let hours = $state(1);
   let created = $state.raw<{ command: string; token: JoinToken } | null>(null);
 
-  const fetchTokens = async () => (await get<JoinTokenList>('/v1/tokens')).items.filter((token) => token.dc === dc);
+  const fetchTokens = async () => (await get<JoinTokenList>('/v1/tokens')).items.filter((token) => token.host === host);
   const revoke = (id: string) => mutation.run(() => send('DELETE', apiPath('tokens', id)).then(() => tokens.load(fetchTokens)));
 
   async function onsubmit() {
-    created = await createJoinToken(dc, hours);
+    created = await createJoinToken(host, hours);
     void tokens.load(fetchTokens);
   }
 
@@ -42,7 +42,7 @@
         {#snippet dialog(close)}
           <FormDialog
             title={text.create}
-            effects={text.effects(dc)}
+            effects={text.effects(host)}
             hasResult={!!created}
             {onsubmit}
             onclose={() => {

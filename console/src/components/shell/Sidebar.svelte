@@ -14,7 +14,7 @@
   /** Built-in pages by group, each with the permission that it needs. */
   const PAGES = {
     workloads: { applications: 'status.read', units: 'status.read', databases: 'status.read' },
-    infrastructure: { datacenters: 'status.read', operations: 'resources.read' },
+    infrastructure: { datacenters: 'status.read', hosts: 'resources.read', operations: 'resources.read' },
     observability: { alerts: 'metrics.read', explore: 'metrics.read' },
     security: { users: 'users.read', audit: 'audit.read' },
   };

@@ -81,10 +81,10 @@ export const messages = {
     used: (time: string) => `Used at ${time}`,
     expired: 'Expired',
     validity: 'Validity',
-    effects: (dc: string) => [
+    effects: (host: string) => [
       'A join command with a single-use token is generated. It may require approval.',
-      `The host that runs it becomes the agent of ${dc} and receives the platform’s database secret.`,
-      `The token is rejected while ${dc} has an active agent.`,
+      `The machine that runs it becomes ${host} and receives the passwords of that host’s databases.`,
+      `The token is rejected while the agent of ${host} is running.`,
     ],
     command: 'Run this command on a host with Dujiang installed:',
     note: 'Shown only once. Keep it secret: any host can join with it.',

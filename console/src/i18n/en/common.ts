@@ -34,6 +34,7 @@ export const messages = {
     databases: 'Databases',
     infrastructure: 'Infrastructure',
     datacenters: 'Data centers',
+    hosts: 'Hosts',
     operations: 'Operations',
     other: 'Other resources',
     observability: 'Observability',

@@ -12,7 +12,7 @@ function describeUserChange(user: unknown, change: UserChange): string {
 
 /** Other workflows are titled by their name and target. */
 function describe({ type, params }: OperationSpec): string | undefined {
-  const { unit, to, from, dc, kind, object, moves, user, change, pool, member } = params;
+  const { unit, to, from, dc, host, kind, object, moves, user, change, pool, member } = params;
   if (type === 'change-user') return describeUserChange(user, change as UserChange);
   const fault = kind === 'units' ? 'primary crash' : 'outage';
   return {
@@ -24,7 +24,7 @@ function describe({ type, params }: OperationSpec): string | undefined {
     apply: `Apply ${kind}/${object}`,
     'drain-member': `Drain ${member} of ${pool}`,
     'undrain-member': `Undrain ${member} of ${pool}`,
-    join: `Join a host to ${dc}`,
+    join: `Let the host ${host} join`,
     drill: moves ? `Drill: move ${object} (${moves}×)` : `Drill: ${object} ${fault}`,
   }[type];
 }
@@ -35,6 +35,9 @@ export const messages = {
     drill: 'Run drill',
     drain: 'Drain',
     undrain: 'Undrain',
+    'cordon-host': 'Cordon',
+    'drain-host': 'Drain',
+    'uncordon-host': 'Uncordon',
     'allow-failover': 'Reset flap protection',
     'force-promote': 'Force promotion',
     'suspend-sync': 'Suspend synchronous replication',

@@ -81,10 +81,10 @@ export const messages = {
     used: (time: string) => `已于 ${time} 使用`,
     expired: '已过期',
     validity: '有效期',
-    effects: (dc: string) => [
+    effects: (host: string) => [
       '生成包含一次性令牌的加入命令，可能需要审批。',
-      `执行该命令的主机将成为 ${dc} 的代理，并获得平台的数据库密钥。`,
-      `${dc} 已有代理运行时，令牌将被拒绝。`,
+      `执行该命令的机器将成为主机 ${host}，并获得该主机上各数据库的密码。`,
+      `${host} 的代理正在运行时，令牌将被拒绝。`,
     ],
     command: '请在已安装 Dujiang 的主机上执行：',
     note: '仅显示一次。任何主机均可凭此加入，请妥善保管。',

@@ -34,6 +34,7 @@ export const messages = {
     databases: '数据库',
     infrastructure: '基础设施',
     datacenters: '数据中心',
+    hosts: '主机',
     operations: '运维操作',
     other: '其他资源',
     observability: '可观测性',

@@ -12,7 +12,7 @@ function describeUserChange(user: unknown, change: UserChange): string {
 
 /** Other workflows are titled by their name and target. */
 function describe({ type, params }: OperationSpec): string | undefined {
-  const { unit, to, from, dc, kind, object, moves, user, change, pool, member } = params;
+  const { unit, to, from, dc, host, kind, object, moves, user, change, pool, member } = params;
   if (type === 'change-user') return describeUserChange(user, change as UserChange);
   const fault = kind === 'units' ? '主库崩溃' : '整体故障';
   return {
@@ -24,7 +24,7 @@ function describe({ type, params }: OperationSpec): string | undefined {
     apply: `变更 ${kind}/${object}`,
     'drain-member': `排空 ${pool} 的节点 ${member}`,
     'undrain-member': `恢复 ${pool} 的节点 ${member}`,
-    join: `主机加入 ${dc}`,
+    join: `主机 ${host} 加入`,
     drill: moves ? `演练：迁移 ${object} ${moves} 次` : `演练：${object} ${fault}`,
   }[type];
 }
@@ -35,6 +35,9 @@ export const messages = {
     drill: '故障演练',
     drain: '摘除流量',
     undrain: '恢复流量',
+    'cordon-host': '停止调度',
+    'drain-host': '排空',
+    'uncordon-host': '恢复调度',
     'allow-failover': '重置防抖动保护',
     'force-promote': '强制升主',
     'suspend-sync': '暂停同步复制',

@@ -14,9 +14,9 @@ pub struct AllowedPeers {
 }
 
 impl AllowedPeers {
-    /// Every role except join tokens.
+    /// Every role except join tokens and database users.
     pub fn any() -> Self {
-        let all = Role::ALL.iter().copied().filter(|role| *role != Role::Joiner);
+        let all = Role::ALL.iter().copied().filter(|role| !matches!(role, Role::Joiner | Role::ReadOnly));
         Self { roles: all.collect(), dc: None, or: None }
     }
 

@@ -17,10 +17,10 @@ mod etcd;
 mod identity;
 mod issuer;
 mod join_token;
+mod keyring;
 mod listener;
 mod public;
 mod reload;
-mod secret;
 mod spiffe;
 mod tls;
 mod uds;
@@ -40,9 +40,12 @@ pub use etcd::EtcdFiles;
 pub use identity::Identity;
 pub use issuer::{TokenIssuer, read_token_file};
 pub use join_token::JoinToken;
+pub use keyring::Keyring;
 pub use listener::TlsListener;
 pub use public::{PublicAcceptor, ServerCertificate};
 pub use reload::CertificateReloader;
-pub use secret::PlatformSecret;
-pub use spiffe::{AGENT_DATABASE_ROLE, REPLICATION_DATABASE_ROLE, Role, STORE_COMMON_NAME, SpiffeId};
+pub use spiffe::{
+    AGENT_DATABASE_ROLE, READ_ONLY_DATABASE_ROLE, REPLICATION_DATABASE_ROLE, Role, STORE_COMMON_NAME,
+    SpiffeId,
+};
 pub use uds::{UdsListener, accept_uds, connect_uds};

@@ -3,7 +3,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-use dujiang_api::{AppId, DcId, PlatformId};
+use dujiang_api::{AppId, DcId, HostId, PlatformId};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
@@ -14,6 +14,8 @@ const SCHEME: &str = "spiffe://";
 pub const AGENT_DATABASE_ROLE: &str = "dujiang";
 /// The PostgreSQL role for replication, and the common name of database certificates.
 pub const REPLICATION_DATABASE_ROLE: &str = "dujiang_replication";
+/// The PostgreSQL role that reads all tables and writes none, and the common name of users' database certificates.
+pub const READ_ONLY_DATABASE_ROLE: &str = "dujiang_readonly";
 /// Common name that distinguishes etcd members from etcd clients.
 pub const STORE_COMMON_NAME: &str = "etcd";
 
@@ -23,9 +25,9 @@ pub const STORE_COMMON_NAME: &str = "etcd";
 pub enum Role {
     /// A control server.
     Control,
-    /// A data center's agent.
+    /// A host's agent.
     Agent,
-    /// A data center's gateway.
+    /// A host's gateway.
     Gateway,
     /// A data center's telemetry collector.
     Telemetry,
@@ -39,6 +41,8 @@ pub enum Role {
     Operator,
     /// The holder of a join token; the subject is the token's name.
     Joiner,
+    /// A user with read-only access to databases. Only PostgreSQL accepts it.
+    ReadOnly,
 }
 
 impl Role {
@@ -53,6 +57,7 @@ impl Role {
         Self::Store,
         Self::Operator,
         Self::Joiner,
+        Self::ReadOnly,
     ];
 
     /// The role's path segment in a SPIFFE ID.
@@ -67,6 +72,7 @@ impl Role {
             Self::Store => "store",
             Self::Operator => "operator",
             Self::Joiner => "joiner",
+            Self::ReadOnly => "readonly",
         }
     }
 }
@@ -77,20 +83,22 @@ impl fmt::Display for Role {
     }
 }
 
-/// A SPIFFE ID: `spiffe://PLATFORM[/dc/DC]/ROLE[/SUBJECT]`.
+/// A SPIFFE ID: `spiffe://PLATFORM[/dc/DC[/host/HOST]]/ROLE[/SUBJECT]`. The host is omitted if it is named after its
+/// data center.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct SpiffeId {
     platform: PlatformId,
     dc: Option<DcId>,
+    host: Option<HostId>,
     role: Role,
     subject: Option<AppId>,
 }
 
 impl SpiffeId {
-    /// A process that is the only one of its role in its data center.
+    /// The process with a role on the host that is named after its data center; see [`Self::on`].
     pub fn in_dc(platform: &PlatformId, dc: &DcId, role: Role) -> Self {
-        Self { platform: platform.clone(), dc: Some(dc.clone()), role, subject: None }
+        Self { platform: platform.clone(), dc: Some(dc.clone()), host: Some(dc.into()), role, subject: None }
     }
 
     /// Instances of an application in a data center.
@@ -100,19 +108,41 @@ impl SpiffeId {
 
     /// A control server outside the data centers.
     pub fn control(platform: &PlatformId) -> Self {
-        Self { platform: platform.clone(), dc: None, role: Role::Control, subject: None }
+        Self { platform: platform.clone(), dc: None, host: None, role: Role::Control, subject: None }
+    }
+
+    /// A user with read-only access to databases.
+    pub fn read_only(platform: &PlatformId) -> Self {
+        Self { role: Role::ReadOnly, ..Self::control(platform) }
     }
 
     /// An operator. Fails if `name` is not a valid resource name.
     pub fn operator(platform: &PlatformId, name: &str) -> Result<Self, Error> {
         let name = AppId::new(name).map_err(|error| Error::Invalid(error.to_string()))?;
-        Ok(Self { platform: platform.clone(), dc: None, role: Role::Operator, subject: Some(name) })
+        Ok(Self {
+            platform: platform.clone(),
+            dc: None,
+            host: None,
+            role: Role::Operator,
+            subject: Some(name),
+        })
     }
 
     /// The holder of a join token.
     pub fn joiner(platform: &PlatformId, dc: &DcId, token: &str) -> Result<Self, Error> {
         let token = AppId::new(token).map_err(|error| Error::Invalid(error.to_string()))?;
         Ok(Self { subject: Some(token), ..Self::in_dc(platform, dc, Role::Joiner) })
+    }
+
+    /// The same process on another host of its data center.
+    #[must_use]
+    pub fn on(self, host: &HostId) -> Self {
+        Self { host: self.dc.as_ref().map(|_| host.clone()), ..self }
+    }
+
+    /// The host, if it belongs to a data center.
+    pub fn host(&self) -> Option<&HostId> {
+        self.host.as_ref()
     }
 
     /// The platform.
@@ -141,6 +171,7 @@ impl SpiffeId {
         match (self.role, &self.subject) {
             (Role::Agent, _) => AGENT_DATABASE_ROLE.to_owned(),
             (Role::Postgres, _) => REPLICATION_DATABASE_ROLE.to_owned(),
+            (Role::ReadOnly, _) => READ_ONLY_DATABASE_ROLE.to_owned(),
             (Role::Store, _) => STORE_COMMON_NAME.to_owned(),
             (Role::Application, Some(name)) => name.to_string(),
             (role, Some(name)) => format!("{role}/{name}"),
@@ -154,6 +185,9 @@ impl fmt::Display for SpiffeId {
         write!(f, "{SCHEME}{}", self.platform)?;
         if let Some(dc) = &self.dc {
             write!(f, "/dc/{dc}")?;
+            if let Some(host) = self.host.as_ref().filter(|host| host.as_str() != dc.as_str()) {
+                write!(f, "/host/{host}")?;
+            }
         }
         write!(f, "/{}", self.role)?;
         self.subject.as_ref().map_or(Ok(()), |name| write!(f, "/{name}"))
@@ -165,7 +199,7 @@ impl FromStr for SpiffeId {
     fn from_str(text: &str) -> Result<Self, Error> {
         let invalid = || {
             Error::Invalid(format!(
-                "{text:?} is not a valid SPIFFE ID; expected {SCHEME}PLATFORM[/dc/DC]/ROLE[/SUBJECT]"
+                "{text:?} is not a valid SPIFFE ID; expected {SCHEME}PLATFORM[/dc/DC[/host/HOST]]/ROLE[/SUBJECT]"
             ))
         };
         let mut segments = text.strip_prefix(SCHEME).ok_or_else(invalid)?.split('/').peekable();
@@ -175,12 +209,18 @@ impl FromStr for SpiffeId {
             Some(_) => Some(segments.next().and_then(|segment| DcId::new(segment).ok()).ok_or_else(invalid)?),
             None => None,
         };
+        let host = match segments.next_if(|segment| dc.is_some() && *segment == "host") {
+            Some(_) => {
+                Some(segments.next().and_then(|segment| HostId::new(segment).ok()).ok_or_else(invalid)?)
+            }
+            None => dc.as_ref().map(HostId::from),
+        };
         let role = segments.next().ok_or_else(invalid)?;
         let role = *Role::ALL.iter().find(|known| known.as_str() == role).ok_or_else(invalid)?;
         let name = segments.next().map(AppId::new).transpose().map_err(|_| invalid())?;
         let needs_subject = matches!(role, Role::Application | Role::Operator | Role::Joiner);
-        let needs_dc = !matches!(role, Role::Control | Role::Operator);
-        let unexpected_dc = role == Role::Operator && dc.is_some();
+        let needs_dc = !matches!(role, Role::Control | Role::Operator | Role::ReadOnly);
+        let unexpected_dc = matches!(role, Role::Operator | Role::ReadOnly) && dc.is_some();
         if segments.next().is_some()
             || needs_subject != name.is_some()
             || needs_dc && dc.is_none()
@@ -188,7 +228,7 @@ impl FromStr for SpiffeId {
         {
             return Err(invalid());
         }
-        Ok(Self { platform, dc, role, subject: name })
+        Ok(Self { platform, dc, host, role, subject: name })
     }
 }
 
@@ -214,6 +254,7 @@ mod tests {
         for text in [
             "spiffe://demo/dc/a/agent",
             "spiffe://demo/dc/a/application/app",
+            "spiffe://demo/dc/a/host/a-2/application/app",
             "spiffe://demo/control",
             "spiffe://demo/dc/a/control",
             "spiffe://demo/operator/zhang",
@@ -230,6 +271,8 @@ mod tests {
             "spiffe://demo",
             "spiffe://demo/",
             "spiffe://demo/agent",
+            "spiffe://demo/host/a/control",
+            "spiffe://demo/dc/a/host/agent",
             "spiffe://demo/dc/a",
             "spiffe://demo/dc/a/agent/x",
             "spiffe://demo/dc/a/application",

@@ -281,7 +281,7 @@ fn authorize_machine(peer: &SpiffeId, action: Action, name: &str) -> Result<(), 
     if peer.role() != role {
         return Err(format!("{peer} does not have the role {role}"));
     }
-    if reports && peer.dc().is_none_or(|dc| dc.as_str() != name) {
+    if reports && peer.host().is_none_or(|host| host.as_str() != name) {
         return Err(format!("{peer} cannot report for {name}"));
     }
     Ok(())

@@ -1,19 +1,26 @@
 //! In-memory copy of the records that leases, routing and failover need without a store read.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::net::IpAddr;
 
+use dujiang_api::backend::{BackendSpec, EXTERNAL_SYSTEMS};
+use dujiang_api::host::{Host, HostSpec};
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::platform::{Application, ApplicationSpec, DataCenter, DataCenterSpec};
 use dujiang_api::status::Restored;
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_api::{AppId, DcId, Kind, OperationId, Revision, UnitId};
+use dujiang_api::{AppId, DcId, HostId, Kind, OperationId, Revision, UnitId};
+use dujiang_routing::table::BackendRoute;
 use dujiang_store::{Batch, Entry, Event, Listing, resources};
+use serde::Deserialize;
 
 use crate::authn::users::{self, User};
 use crate::codec;
 
 /// Key of the [`Restored`] record. It is outside `control/`, so that backups include it.
 pub const RESTORE_KEY: &str = "restored";
+/// Key prefix, without its slash, of the records of removed hosts.
+pub(crate) const REVOKED_HOSTS: &str = "revoked-hosts";
 /// Far more operations than can finish between two polls of the cache.
 const FINISHED_MAX: usize = 256;
 
@@ -26,10 +33,16 @@ pub struct ResourceCache {
     pub revision: Revision,
     /// Data centers.
     pub datacenters: BTreeMap<DcId, DataCenter>,
+    /// Hosts.
+    pub hosts: BTreeMap<HostId, Host>,
+    /// Removed hosts, whose certificates are rejected.
+    pub revoked_hosts: BTreeSet<HostId>,
     /// Applications.
     pub applications: BTreeMap<AppId, Application>,
     /// Units.
     pub units: BTreeMap<UnitId, Unit>,
+    /// External systems that are gateway backends.
+    pub(crate) backends: BTreeMap<String, BackendRoute>,
     /// Unfinished operations.
     pub operations: BTreeMap<OperationId, Operation>,
     /// Recently finished operations, oldest first.
@@ -48,6 +61,11 @@ impl ResourceCache {
         let mut cache = Self { revision: listing.revision, ..Self::default() };
         listing.entries.iter().for_each(|entry| cache.update(&entry.key, Some(entry)));
         cache
+    }
+
+    /// The control hosts.
+    pub(crate) fn control_hosts(&self) -> impl Iterator<Item = &HostSpec> {
+        self.hosts.values().map(|host| &host.spec).filter(|host| host.control)
     }
 
     /// Applies the changes of one revision.
@@ -72,8 +90,21 @@ impl ResourceCache {
     fn try_update(&mut self, key: &str, entry: Option<&Entry>) -> Result {
         match key.split_once('/') {
             Some((DataCenterSpec::PLURAL, name)) => replace(&mut self.datacenters, name.parse()?, entry)?,
+            Some((HostSpec::PLURAL, name)) => replace(&mut self.hosts, name.parse()?, entry)?,
+            Some((REVOKED_HOSTS, name)) => drop(self.revoked_hosts.insert(name.parse()?)),
             Some((ApplicationSpec::PLURAL, name)) => replace(&mut self.applications, name.parse()?, entry)?,
             Some((UnitSpec::PLURAL, name)) => replace(&mut self.units, name.parse()?, entry)?,
+            Some((EXTERNAL_SYSTEMS, name)) => {
+                self.backends.remove(name);
+                let system =
+                    entry.map(codec::document).transpose()?.filter(|it| it.metadata.deleted_at.is_none());
+                if let Some(ExternalSystem { address, backend: Some(BackendSpec { port, prefixes }) }) =
+                    system.map(|system| serde_json::from_value(system.spec)).transpose()?
+                {
+                    self.backends
+                        .insert(name.to_owned(), BackendRoute { address: (address, port).into(), prefixes });
+                }
+            }
             Some((OperationSpec::PLURAL, name)) => {
                 let id: OperationId = name.parse()?;
                 replace(&mut self.operations, id.clone(), entry)?;
@@ -97,6 +128,13 @@ impl ResourceCache {
         }
         Ok(())
     }
+}
+
+/// The part of an external system's spec that routing needs.
+#[derive(Deserialize)]
+struct ExternalSystem {
+    address: IpAddr,
+    backend: Option<BackendSpec>,
 }
 
 fn replace<I: Ord, K: Kind>(

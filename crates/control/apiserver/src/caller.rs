@@ -75,7 +75,11 @@ impl Caller {
     /// Enforces the account state, the request rate limit and the CSRF token.
     pub(crate) fn check_credentials(&self, app: &App, parts: &Parts, action: Action) -> ApiResult<()> {
         let Some(active) = &self.session else {
-            if app.cache().disabled_users.contains(&self.name) {
+            let (cache, host) = (app.cache(), self.machine.as_ref().and_then(SpiffeId::host));
+            if let Some(host) = host.filter(|host| cache.revoked_hosts.contains(*host)) {
+                return Err(ApiError::new(Code::Forbidden, format!("{host} was removed from the platform")));
+            }
+            if cache.disabled_users.contains(&self.name) {
                 return Err(ApiError::new(Code::Forbidden, format!("{} is disabled", self.name)));
             }
             return Ok(());

@@ -8,9 +8,10 @@ use futures_util::future::BoxFuture;
 use crate::admission::AdmissionStep;
 use crate::error::ApiResult;
 use crate::operations::{self, Workflows};
+use crate::revocation::HostRevocation;
 use crate::router::Routes;
 use crate::state::App;
-use crate::{handlers, mirror, status, store_size, tasks};
+use crate::{agent_feed, handlers, mirror, status, store_size, tasks};
 
 type Task = Box<dyn FnOnce(App) -> BoxFuture<'static, ()> + Send>;
 
@@ -33,13 +34,16 @@ impl Default for Extensions {
         let mut extensions = Self {
             kinds: dujiang_api::kinds::registry(),
             routes: handlers::routes(),
-            admission: Vec::new(),
+            admission: vec![Box::new(HostRevocation)],
             workflows: operations::built_in(),
             tasks: Vec::new(),
             state: axum::http::Extensions::new(),
         };
         operations::routes(&mut extensions.routes);
         extensions.state(handlers::ReportCache::default());
+        extensions.state(handlers::RoutingEvents::default());
+        extensions.state(agent_feed::AgentFeed::default());
+        extensions.task("agent feed", agent_feed::run);
         extensions.task("leader election", tasks::run_election);
         extensions.task("policy reload", tasks::reload_policies);
         extensions.task("audit summary", tasks::flush_audit_summaries);

@@ -1,13 +1,18 @@
 //! Fixtures for unit tests: three data centers, one application and one unit.
 
 use dujiang_api::protocol::AgentReport;
-use dujiang_api::{DcId, Kind, Object, Resource, Revision};
+use dujiang_api::unit::Unit;
+use dujiang_api::{DcId, HostId, Kind, Object, Resource, Revision};
 use serde_json::{Value, json};
 
 use crate::cache::ResourceCache;
 
 pub(crate) fn dc(name: &str) -> DcId {
     DcId::new(name).unwrap()
+}
+
+pub(crate) fn host(name: &str) -> HostId {
+    HostId::new(name).unwrap()
 }
 
 /// An empty report from the agent of `a`.
@@ -27,12 +32,19 @@ pub(crate) fn cache() -> ResourceCache {
     for (name, network) in [("a", "127.0.11.0/24"), ("b", "127.0.12.0/24"), ("c", "127.0.13.0/24")] {
         let spec = json!({"region": "r", "network": network, "gateway": {"port": 8080, "threads": 1}});
         cache.datacenters.insert(dc(name), resource(name, spec));
+        cache
+            .hosts
+            .insert(host(name), resource(name, json!({"dc": name, "address": network.replace("0/24", "1")})));
     }
     let all = ["a", "b", "c"];
     let spec = json!({"command": "shop", "data_centers": all, "instances": 2, "port": 9000, "routes": []});
     cache.applications.insert("shop".parse().unwrap(), resource("shop", spec));
     let spec = json!({"application": "shop", "home": "a", "replicas": all, "slots": ["0-99"],
         "durability": "synchronous", "port": 5401});
-    cache.units.insert("unit-1".parse().unwrap(), resource("unit-1", spec));
+    let mut unit: Unit = resource("unit-1", spec);
+    let placement =
+        |name| serde_json::from_value(json!({"host": name, "port": 5401, "region": "r"})).unwrap();
+    unit.status.placement = all.map(|name| (dc(name), placement(name))).into();
+    cache.units.insert("unit-1".parse().unwrap(), unit);
     cache
 }

@@ -1,7 +1,7 @@
 //! Stored join tokens and the rules for their use. The secret is a private key that the server never sees.
 
 use dujiang_api::join::{JoinToken, TokenUse};
-use dujiang_api::{DcId, Revision};
+use dujiang_api::{HostId, Revision};
 use dujiang_store::Txn;
 use jiff::{SignedDuration, Timestamp};
 
@@ -30,9 +30,14 @@ pub(crate) fn key(id: &str) -> String {
 }
 
 /// Checks whether the token is valid for this request.
-pub(crate) fn check(token: &JoinToken, dc: &DcId, request: &str, now: Timestamp) -> Result<Usage, String> {
-    if token.dc != *dc {
-        return Err(format!("the token is for {}, not for {dc}", token.dc));
+pub(crate) fn check(
+    token: &JoinToken,
+    host: &HostId,
+    request: &str,
+    now: Timestamp,
+) -> Result<Usage, String> {
+    if token.host != *host {
+        return Err(format!("the token is for {}, not for {host}", token.host));
     }
     if token.expires_at <= now {
         return Err(format!("the token expired at {:.0}", token.expires_at));
@@ -81,11 +86,11 @@ mod tests {
     #[test]
     fn token_is_single_use_scoped_and_expiring() {
         let at = |seconds| Timestamp::from_second(seconds).unwrap();
-        let (a, b) = (DcId::new("a").unwrap(), DcId::new("b").unwrap());
+        let (a, b) = (HostId::new("a").unwrap(), HostId::new("b").unwrap());
         let (created_at, expires_at) = (at(0), at(60));
         let token = JoinToken {
             id: "t-1".to_owned(),
-            dc: a.clone(),
+            host: a.clone(),
             created_by: "zhang".to_owned(),
             created_at,
             expires_at,

@@ -5,6 +5,7 @@
 //! store, so a server can be killed at any point.
 
 pub mod admission;
+mod agent_feed;
 mod audit;
 mod authn;
 pub mod authz;
@@ -32,7 +33,8 @@ pub mod operations;
 pub mod policies;
 pub mod precondition;
 pub mod preflight;
-mod proxy;
+pub mod proxy;
+mod revocation;
 pub mod router;
 mod routing;
 mod server;

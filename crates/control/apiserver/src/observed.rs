@@ -1,11 +1,12 @@
 //! The latest reports of agents and gateways. They are in memory only: after a restart everything is unknown.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Instant;
 
 use dujiang_api::protocol::AgentReport;
 use dujiang_api::report::GatewayReport;
-use dujiang_api::{DcId, UnitId};
+use dujiang_api::validation::join;
+use dujiang_api::{DcId, HostId, UnitId};
 use dujiang_unit::rpo::LagTracker;
 use jiff::Timestamp;
 
@@ -18,10 +19,12 @@ const ENDED_SESSIONS_MAX: usize = 8;
 /// The latest reports, and the history derived from them.
 #[derive(Debug, Default)]
 pub struct Observed {
-    /// Agents by data center.
-    pub agents: BTreeMap<DcId, AgentObservation>,
-    /// Gateways by data center.
-    pub gateways: BTreeMap<DcId, GatewayObservation>,
+    /// Agents by host.
+    pub agents: BTreeMap<HostId, AgentObservation>,
+    /// Gateways by host.
+    pub gateways: BTreeMap<HostId, GatewayObservation>,
+    /// When any agent of a data center last reported.
+    pub(crate) data_centers: BTreeMap<DcId, Instant>,
     /// WAL progress by unit.
     progress: BTreeMap<UnitId, LagTracker>,
     /// Replica state transitions, used only for evidence.
@@ -49,11 +52,12 @@ pub struct GatewayObservation {
 
 impl Observed {
     /// Records an agent's report. Returns `false` if it is stale.
-    pub(crate) fn agent(&mut self, report: AgentReport, at: Instant) -> bool {
-        let Some(latest) = self.agents.get_mut(&report.dc) else {
+    pub(crate) fn agent(&mut self, host: &HostId, report: AgentReport, at: Instant) -> bool {
+        self.data_centers.insert(report.dc.clone(), at);
+        let Some(latest) = self.agents.get_mut(host) else {
             let ended_sessions = VecDeque::new();
             self.transitions.record(None, &report, Timestamp::now());
-            self.agents.insert(report.dc.clone(), AgentObservation { report, at, ended_sessions });
+            self.agents.insert(host.clone(), AgentObservation { report, at, ended_sessions });
             return true;
         };
         let same = latest.report.session == report.session;
@@ -78,35 +82,39 @@ impl Observed {
         self.progress.get(unit).cloned().unwrap_or_default()
     }
 
-    /// Updates the WAL progress of existing units from an agent's latest report.
-    pub(crate) fn update_progress(&mut self, dc: &DcId, cache: &ResourceCache, now_ms: u64) {
-        let Some(latest) = self.agents.get(dc) else { return };
-        for (unit, report) in latest.report.units.iter().filter(|(unit, _)| cache.units.contains_key(*unit)) {
+    /// Updates the WAL progress of placed replicas from an agent's latest report.
+    pub(crate) fn update_progress(&mut self, host: &HostId, cache: &ResourceCache, now_ms: u64) {
+        let Some(latest) = self.agents.get(host) else { return };
+        let is_placed =
+            |unit| cache.units.get(unit).is_some_and(|unit| unit.status.placement_on(host).is_some());
+        for (unit, report) in latest.report.units.iter().filter(|(unit, _)| is_placed(*unit)) {
             let stats = latest.report.replica_stats.get(unit).copied().unwrap_or_default();
-            self.progress.entry(unit.clone()).or_default().observe(dc, report, &stats, now_ms);
+            self.progress.entry(unit.clone()).or_default().observe(&latest.report.dc, report, &stats, now_ms);
         }
     }
 
-    /// Reported software versions, keyed by `COMPONENT@DC`.
+    /// The distinct reported software versions, keyed by `COMPONENT@DC`.
     pub fn versions(&self) -> BTreeMap<String, String> {
-        let of = |(dc, latest): (&DcId, &AgentObservation)| {
-            let dc = dc.clone();
-            let versions = latest.report.versions.clone();
-            versions.into_iter().map(move |(component, version)| (format!("{component}@{dc}"), version))
-        };
-        self.agents.iter().flat_map(of).collect()
+        let mut all = BTreeMap::<String, BTreeSet<&str>>::new();
+        for AgentObservation { report, .. } in self.agents.values() {
+            for (component, version) in &report.versions {
+                all.entry(format!("{component}@{}", report.dc)).or_default().insert(version);
+            }
+        }
+        all.into_iter().map(|(key, versions)| (key, join(versions))).collect()
     }
 
     /// Records a gateway's report.
-    pub(crate) fn gateway(&mut self, dc: DcId, report: GatewayReport, at: Instant) {
-        self.gateways.insert(dc, GatewayObservation { report, at });
+    pub(crate) fn gateway(&mut self, host: HostId, report: GatewayReport, at: Instant) {
+        self.gateways.insert(host, GatewayObservation { report, at });
     }
 
-    /// Drops deleted data centers and units.
+    /// Drops deleted hosts, data centers and units.
     pub fn retain(&mut self, cache: &ResourceCache) {
         self.progress.retain(|unit, _| cache.units.contains_key(unit));
-        self.agents.retain(|dc, _| cache.datacenters.contains_key(dc));
-        self.gateways.retain(|dc, _| cache.datacenters.contains_key(dc));
+        self.agents.retain(|host, _| cache.hosts.contains_key(host));
+        self.gateways.retain(|host, _| cache.hosts.contains_key(host));
+        self.data_centers.retain(|dc, _| cache.datacenters.contains_key(dc));
         self.transitions.retain(|unit| cache.units.contains_key(unit));
     }
 }
@@ -119,7 +127,9 @@ mod tests {
     #[test]
     fn ignores_stale_reports() {
         let mut observed = Observed::default();
-        let mut take = |session, sequence| observed.agent(report(session, sequence), Instant::now());
+        let mut take = |session, sequence| {
+            observed.agent(&"a".parse().unwrap(), report(session, sequence), Instant::now())
+        };
         assert!(take("s1", 1));
         assert!(take("s1", 3));
         assert!(!take("s1", 2), "reordered");

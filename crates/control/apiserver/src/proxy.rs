@@ -1,13 +1,14 @@
-//! Reverse proxy to other platform services: writes go to the leader, and telemetry queries to a collector.
+//! Reverse proxy to other platform services: the leader, telemetry collectors and agents.
 
 use std::net::IpAddr;
 use std::time::Duration;
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::http::{HeaderMap, HeaderName};
+use axum::http::{HeaderMap, HeaderName, Method};
 use axum::response::{IntoResponse, Response};
-use dujiang_api::Code;
+use dujiang_api::host::{self, Host, HostSpec};
+use dujiang_api::{Code, Problem};
 
 use crate::body;
 use crate::error::{ApiError, ApiResult, chain, not_leader};
@@ -34,7 +35,7 @@ const RESPONSE_HEADERS: &[&str] =
 pub(crate) async fn to_leader(app: &App, from: IpAddr, request: Request) -> ApiResult<Response> {
     // In a replicated control plane each server is named after its data center.
     let (cache, name) = (app.cache(), app.leader.name());
-    let leader = cache.datacenters.values().find(|dc| dc.name() == name).ok_or_else(not_leader)?;
+    let leader = cache.control_hosts().find(|host| host.dc.as_str() == name).ok_or_else(not_leader)?;
     let failed = |error: reqwest::Error| {
         tracing::warn!(error = chain(&error), "cannot forward a request to the leader");
         if error.is_connect() {
@@ -47,7 +48,7 @@ pub(crate) async fn to_leader(app: &App, from: IpAddr, request: Request) -> ApiR
     };
     let (parts, body) = request.into_parts();
     let request =
-        app.peers.request(parts.method, format!("https://{}{}", leader.spec.control_address(), parts.uri));
+        app.peers.request(parts.method, format!("https://{}{}", leader.control_address(), parts.uri));
     let request = request.headers(select(&parts.headers, LEADER_HEADERS)).header(FROM, from.to_string());
     let response = request.body(body::read(body).await?).send().await.map_err(failed)?;
     let (status, headers) = (response.status(), select(response.headers(), RESPONSE_HEADERS));
@@ -58,8 +59,12 @@ pub(crate) async fn to_leader(app: &App, from: IpAddr, request: Request) -> ApiR
 pub(crate) async fn to_collector(app: &App, request: Request) -> ApiResult<Response> {
     let (parts, body) = request.into_parts();
     let body = body::read(body).await?;
-    for dc in app.data_centers_nearest_first() {
-        let address = dc.spec.telemetry_address();
+    let (cache, mut hosts) = (app.cache(), app.hosts_nearest_first());
+    let collectors = cache.datacenters.keys().filter_map(|dc| host::collector(cache.hosts.values(), dc));
+    let collectors: Vec<&str> = collectors.map(Host::name).collect();
+    hosts.retain(|host| collectors.contains(&host.name()));
+    for host in hosts {
+        let address = host.spec.telemetry_address();
         let request = app.collectors.request(parts.method.clone(), format!("https://{address}{}", parts.uri));
         let request = request.headers(select(&parts.headers, COLLECTOR_HEADERS)).body(body.clone());
         match tokio::time::timeout(COLLECTOR_TIMEOUT, request.send()).await {
@@ -78,6 +83,24 @@ pub(crate) async fn to_collector(app: &App, request: Request) -> ApiResult<Respo
         Code::MetricsUnavailable,
         "no telemetry collector is reachable; see `dujiang logs telemetry`",
     ))
+}
+
+/// Sends a request to a host's agent. Any failure, including an error status, is returned as its cause.
+pub async fn to_agent(
+    app: &App,
+    host: &HostSpec,
+    method: Method,
+    path: &str,
+    body: Option<&serde_json::Value>,
+) -> Result<reqwest::Response, String> {
+    let request = app.agents.request(method, format!("https://{}{path}", host.agent_address()));
+    let request = body.into_iter().fold(request, reqwest::RequestBuilder::json);
+    let response =
+        request.send().await.map_err(|error| format!("the agent is unreachable: {}", chain(&error)))?;
+    if response.status().is_success() {
+        return Ok(response);
+    }
+    Err(response.json::<Problem>().await.map_or_else(|error| chain(&error), |problem| problem.detail))
 }
 
 /// Copies the named headers.

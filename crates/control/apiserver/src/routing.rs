@@ -1,8 +1,11 @@
 //! Derives the routing table from the cached resources.
 
+use std::collections::BTreeMap;
+
+use dujiang_api::HostId;
 use dujiang_api::dns::{DnsEndpoint, DnsTable};
-use dujiang_api::platform::Application;
-use dujiang_api::{DcId, UnitId};
+use dujiang_api::host::Host;
+use dujiang_api::platform::ApplicationSpec;
 use dujiang_routing::table::ApplicationRoute;
 use dujiang_routing::{Mode, RoutingTable, UnitRoute};
 
@@ -10,54 +13,57 @@ use crate::cache::ResourceCache;
 
 /// Builds the table, with the cache's revision as its version.
 pub(crate) fn routing_table(cache: &ResourceCache) -> RoutingTable {
-    let units = cache.units.iter().map(|(name, unit)| UnitRoute {
-        unit: UnitId::clone(name),
-        application: unit.spec.application.clone(),
-        epoch: unit.status.epoch,
-        home: unit.status.home.clone(),
-        mode: if unit.status.phase.holds() { Mode::Hold } else { Mode::Forward },
-        slots: unit.spec.slots.clone(),
+    let units = cache.units.iter().map(|(name, unit)| {
+        let status = &unit.status;
+        UnitRoute {
+            unit: name.clone(),
+            application: unit.spec.application.clone(),
+            epoch: status.epoch,
+            // A unit whose home has no host yet is not serving, so the substitute is never used.
+            home: status.host_in(&status.home).cloned().unwrap_or_else(|| HostId::from(&status.home)),
+            mode: if status.phase.holds() { Mode::Hold } else { Mode::Forward },
+            slots: unit.spec.slots.clone(),
+        }
     });
-    let mesh = cache.datacenters.iter().map(|(dc, record)| (dc.clone(), record.spec.mesh_address()));
-    let applications = cache.applications.iter().map(|(name, application)| {
-        let instances = application.spec.data_centers.iter();
-        let instances = instances.filter_map(|dc| Some((dc.clone(), instances_in(cache, application, dc)?)));
-        let route =
-            ApplicationRoute { routes: application.spec.routes.clone(), instances: instances.collect() };
-        (name.clone(), route)
-    });
+    let applications =
+        cache.applications.iter().map(|(name, it)| (name.clone(), application_route(cache, &it.spec)));
     RoutingTable {
         version: cache.revision,
         units: units.collect(),
-        mesh: mesh.collect(),
+        mesh: cache.hosts.iter().map(|(name, host)| (name.clone(), host.spec.mesh_address())).collect(),
         applications: applications.collect(),
+        revoked: cache.revoked_hosts.clone(),
+        backends: cache.backends.values().cloned().collect(),
         dns: dns_table(cache),
     }
+}
+
+fn application_route(cache: &ResourceCache, spec: &ApplicationSpec) -> ApplicationRoute {
+    let mut instances = BTreeMap::new();
+    for (name, host) in cache.hosts.iter().filter(|(_, host)| spec.data_centers.contains(&host.spec.dc)) {
+        instances
+            .insert(name.clone(), (0..spec.instances).map(|n| host.spec.instance_address(spec, n)).collect());
+    }
+    ApplicationRoute { routes: spec.routes.clone(), instances }
 }
 
 /// Builds the DNS table. Validation allows only one application to have DNS names.
 fn dns_table(cache: &ResourceCache) -> Option<DnsTable> {
     let application = cache.applications.values().find(|application| application.spec.dns.is_some())?;
     let spec = application.spec.dns.clone()?;
-    let data_centers = cache.datacenters.iter().map(|(dc, record)| {
+    let endpoint = |(name, host): (&HostId, &Host)| {
+        let dc = cache.datacenters.get(&host.spec.dc)?;
         let endpoint = DnsEndpoint {
-            region: record.spec.region.clone(),
-            address: record.spec.gateway_address().ip(),
-            health: record.spec.gateway_admin_address(),
-            drained: record.status.drained.is_some(),
+            dc: host.spec.dc.clone(),
+            region: dc.spec.region.clone(),
+            address: host.spec.address,
+            health: host.spec.gateway_admin_address(),
+            drained: dc.status.drained.is_some() || !host.status.phase.accepts_clients(),
         };
-        (dc.clone(), endpoint)
-    });
-    Some(DnsTable { spec, data_centers: data_centers.collect(), serial: application.metadata.revision })
-}
-
-fn instances_in(
-    cache: &ResourceCache,
-    application: &Application,
-    dc: &DcId,
-) -> Option<Vec<std::net::SocketAddr>> {
-    let spec = &cache.datacenters.get(dc)?.spec;
-    Some((0..application.spec.instances).map(|n| spec.instance_address(&application.spec, n)).collect())
+        Some((name.clone(), endpoint))
+    };
+    let gateways = cache.hosts.iter().filter_map(endpoint).collect();
+    Some(DnsTable { spec, gateways, serial: application.metadata.revision })
 }
 
 /// The table to publish after a change, if a new one is needed.
@@ -79,7 +85,7 @@ mod tests {
     use super::*;
     use crate::fixture;
     use dujiang_api::unit::Phase;
-    use dujiang_api::{Epoch, Revision};
+    use dujiang_api::{Epoch, Revision, UnitId};
 
     #[test]
     fn forwards_only_while_serving() {
@@ -109,11 +115,11 @@ mod tests {
     #[test]
     fn derives_addresses_from_networks() {
         let table = routing_table(&fixture::cache());
-        assert_eq!(table.mesh[&fixture::dc("b")], "127.0.12.1:7200".parse().unwrap());
+        assert_eq!(table.mesh[&fixture::host("b")], "127.0.12.1:7200".parse().unwrap());
         let application = table.applications.values().next().unwrap();
         let expected: Vec<std::net::SocketAddr> =
-            vec!["127.0.11.10:9000".parse().unwrap(), "127.0.11.10:9001".parse().unwrap()];
-        assert_eq!(application.instances[&fixture::dc("a")], expected);
+            vec!["127.0.11.1:9000".parse().unwrap(), "127.0.11.1:9001".parse().unwrap()];
+        assert_eq!(application.instances[&fixture::host("a")], expected);
     }
 
     #[test]

@@ -21,6 +21,9 @@ use crate::openapi::OpenApiDocument;
 use crate::state::{App, ServerState, Trust};
 use crate::{console, filters, middleware, tasks};
 
+/// Every host keeps about four connections open: a watch and reports, from its agent and from its gateway.
+const API_LIMITS: Limits = Limits { connections: 16_384, ..Limits::DEFAULT };
+
 /// Configuration of [`serve`].
 #[derive(Debug)]
 pub struct Options {
@@ -102,7 +105,7 @@ impl Server {
             .with_state(app.clone());
         let mut server =
             Self { app, router: router.clone(), listeners: JoinSet::new(), tasks: JoinSet::new() };
-        server.listen(TlsListener::mutual(listener, acceptor).close_on_expiry(), router);
+        server.listen(TlsListener::mutual(listener, acceptor).close_on_expiry(), router, API_LIMITS);
         server.tasks.spawn(tasks::sync_cache(server.app.clone()).map(Error::Store));
         for (task, run) in tasks {
             server.tasks.spawn(run(server.app.clone()).map(move |()| Error::Ended { task }));
@@ -123,12 +126,13 @@ impl Server {
         let (listener, address) = bind(listen).await?;
         let api = self.router.clone();
         match certificate {
-            None => self.listen(listener, console::router(api)),
+            None => self.listen(listener, console::router(api), Limits::DEFAULT),
             Some(file) => {
                 let reloader = CertificateReloader::open(&[file])?;
                 self.listen(
                     TlsListener::public(listener, reloader.acceptor()),
                     console::router_over_tls(api),
+                    Limits::DEFAULT,
                 );
                 self.tasks.spawn(reloader.run().map(|never| match never {}));
             }
@@ -137,9 +141,9 @@ impl Server {
         Ok(address)
     }
 
-    fn listen(&mut self, listener: impl Listener + 'static, router: Router) {
-        let server = http::Server::new(router, Limits::DEFAULT)
-            .with_connection_gauge(self.app.metrics.connections.clone());
+    fn listen(&mut self, listener: impl Listener + 'static, router: Router, limits: Limits) {
+        let server =
+            http::Server::new(router, limits).with_connection_gauge(self.app.metrics.connections.clone());
         let mut closing = self.app.closing.subscribe();
         self.listeners
             .spawn(server.serve(listener, async move { drop(closing.wait_for(|closing| *closing).await) }));

@@ -1,17 +1,19 @@
 //! State shared by all request handlers and background tasks, and their access to the store.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::{Duration, Instant};
 
 use axum::http::Extensions;
+use dujiang_api::host::Host;
 use dujiang_api::ids::check_name;
-use dujiang_api::platform::DataCenter;
-use dujiang_api::protocol::PlatformSecret;
+use dujiang_api::protocol::Secret;
 use dujiang_api::status::StoreView;
-use dujiang_api::{Code, Document, DynKind, Kind, Object, Registry, ResourceSet, Revision, UnitId, tenancy};
+use dujiang_api::{
+    Code, Document, DynKind, HostId, Kind, Object, Registry, ResourceSet, Revision, UnitId, tenancy,
+};
 use dujiang_pki::{AllowedPeers, CertificateAuthority, Identity, Role, TokenIssuer, http_client};
 use dujiang_routing::RoutingTable;
 use dujiang_service::lock;
@@ -38,6 +40,10 @@ use crate::routing::{next_table, routing_table};
 
 /// Maximum number of concurrent event streams.
 const STREAMS_MAX: usize = 256;
+/// Concurrent event streams of platform processes: two for each of 2,000 hosts.
+const MACHINE_STREAMS_MAX: usize = 4_096;
+/// Longest wait for the next bytes of an agent's response.
+const AGENT_READ_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout of a request forwarded to the leader; longer than the leader's own.
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(25);
 /// Connect timeout for collectors and gateways; short, because each data center has one.
@@ -55,7 +61,9 @@ pub struct Trust {
     /// Signs access tokens for applications.
     pub token_issuer: Arc<TokenIssuer>,
     /// The secret from which database passwords are derived (ADR 0007).
-    pub secret: PlatformSecret,
+    pub secret: Secret,
+    /// The keys and settings that a joining control host receives, by path within the data directory.
+    pub control_files: BTreeMap<String, Secret>,
     /// JSON file with an `OidcConfig`; it need not exist.
     pub oidc_file: PathBuf,
     /// JSON file with an `AccessSpec`; it need not exist.
@@ -97,6 +105,7 @@ pub struct ServerState {
     pub(crate) cache: watch::Sender<Arc<ResourceCache>>,
     pub(crate) table: watch::Sender<Arc<RoutingTable>>,
     pub(crate) streams: Arc<Semaphore>,
+    pub(crate) machine_streams: Arc<Semaphore>,
     pub(crate) closing: watch::Sender<bool>,
     pub(crate) size: watch::Sender<Option<StoreView>>,
     pub(crate) status_json: watch::Sender<Arc<str>>,
@@ -107,6 +116,10 @@ pub struct ServerState {
     pub(crate) oidc: OidcClient,
     pub(crate) peers: reqwest::Client,
     pub(crate) collectors: reqwest::Client,
+    pub(crate) agents: reqwest::Client,
+    /// Units with a report that the unit controller has not seen.
+    reported: Mutex<BTreeSet<UnitId>>,
+    report_wake: Notify,
     started: Instant,
     observed: Mutex<Observed>,
     units: Mutex<BTreeMap<UnitId, Arc<UnitCell>>>,
@@ -142,6 +155,15 @@ impl ServerState {
                 .connect_timeout(CONNECT_TIMEOUT)
                 .build()
                 .map_err(Error::Client)?,
+            agents: client(Role::Agent)?
+                .connect_timeout(CONNECT_TIMEOUT)
+                .read_timeout(AGENT_READ_TIMEOUT)
+                .pool_max_idle_per_host(0)
+                .build()
+                .map_err(Error::Client)?,
+            machine_streams: Arc::new(Semaphore::new(MACHINE_STREAMS_MAX)),
+            reported: Mutex::default(),
+            report_wake: Notify::new(),
             oidc: OidcClient::new(trust.oidc_file.clone(), trust.identity.clone()),
             policies: PolicyLoader::new(trust.access_file.clone()),
             table: watch::Sender::new(Arc::new(routing_table(&cache))),
@@ -266,11 +288,18 @@ impl ServerState {
         self.cache.borrow().clone()
     }
 
-    /// All data centers, starting with this server's.
-    pub(crate) fn data_centers_nearest_first(&self) -> Vec<DataCenter> {
-        let mut all = Vec::from_iter(self.cache().datacenters.clone());
-        all.sort_by_key(|(dc, _)| Some(dc) != self.trust.identity.name().dc());
-        all.into_iter().map(|(_, data_center)| data_center).collect()
+    /// All hosts, starting with the reporting ones in this server's data center.
+    pub(crate) fn hosts_nearest_first(&self) -> Vec<Host> {
+        let mut all = Vec::from_iter(self.cache().hosts.clone());
+        all.sort_by_key(|(name, host)| {
+            (!self.is_reporting(name), Some(&host.spec.dc) != self.trust.identity.name().dc())
+        });
+        all.into_iter().map(|(_, host)| host).collect()
+    }
+
+    /// Whether the latest report of a host's agent is fresh.
+    pub fn is_reporting(&self, host: &HostId) -> bool {
+        self.observed().agents.get(host).is_some_and(|seen| self.age_ms(seen.at) <= self.timing.fresh_ms)
     }
 
     /// The latest reports.
@@ -287,6 +316,18 @@ impl ServerState {
     pub fn unit(&self, unit: &UnitId) -> Arc<UnitCell> {
         let create = || Arc::new(UnitCell::new(ControllerState::new(self.now_ms())));
         Arc::clone(lock(&self.units).entry(unit.clone()).or_insert_with(create))
+    }
+
+    /// Queues units for the unit controller.
+    pub(crate) fn mark_reported(&self, units: Vec<UnitId>) {
+        lock(&self.reported).extend(units);
+        self.report_wake.notify_one();
+    }
+
+    /// Waits for reports, and returns the units that they concern. Cancel-safe.
+    pub async fn next_reported(&self) -> BTreeSet<UnitId> {
+        self.report_wake.notified().await;
+        std::mem::take(&mut lock(&self.reported))
     }
 
     /// Drops the state of deleted units.

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dujiang_api::host::Host;
 use dujiang_api::report::ReplicaState;
 use dujiang_api::rpo::CurrentRpo;
-use dujiang_api::status::{AgentView, GatewayView, ReplicaView, Status, UnitView};
+use dujiang_api::status::{AgentView, GatewayView, HostView, ReplicaView, Status, UnitView};
 use dujiang_api::unit::Unit;
-use dujiang_api::{DcId, UnitId};
+use dujiang_api::{DcId, HostId, UnitId};
 use dujiang_unit::rpo;
 use jiff::Timestamp;
 
@@ -42,6 +43,7 @@ pub(crate) fn status(app: &App) -> Status {
         revision: cache.revision,
         routing: app.table.borrow().version,
         units: units.collect(),
+        hosts: hosts(app, &cache),
         agents: agents(app, &cache),
         gateways: gateways(app, &cache),
         operations: cache.operations.values().cloned().collect(),
@@ -57,7 +59,7 @@ pub(crate) fn status(app: &App) -> Status {
 }
 
 fn unit_view(app: &App, id: &UnitId, unit: &Unit) -> UnitView {
-    let observed = ObservedState::of(app, id);
+    let observed = ObservedState::of(app, unit);
     let home = observed.fresh_report(&unit.status.home);
     let standbys = home.and_then(|report| match &report.state {
         ReplicaState::Primary { standbys, .. } => Some(standbys),
@@ -83,19 +85,54 @@ fn rpo_of(app: &App, id: &UnitId, observed: &ObservedState, unit: &Unit) -> Curr
     rpo::current_rpo(&observed.view(unit, None), &progress)
 }
 
-fn agents(app: &App, cache: &ResourceCache) -> BTreeMap<DcId, AgentView> {
+fn hosts(app: &App, cache: &ResourceCache) -> BTreeMap<HostId, HostView> {
     let observed = app.observed();
-    let view = |dc: &DcId| {
-        let seen = observed.agents.get(dc);
-        let age_ms = seen.map(|seen| app.age_ms(seen.at));
+    let view = |(name, host): (&HostId, &Host)| {
+        let age_ms = observed.agents.get(name).map(|seen| app.age_ms(seen.at));
         let reporting = age_ms.is_some_and(|age| age <= app.timing.fresh_ms);
-        let report = seen.map(|seen| &seen.report);
+        (name.clone(), HostView { dc: host.spec.dc.clone(), phase: host.status.phase, reporting, age_ms })
+    };
+    cache.hosts.iter().map(view).collect()
+}
+
+/// The fresh observations of a data center's hosts with their ages, newest first. If there is none, the last stale one.
+fn current<'a, T>(
+    cache: &ResourceCache,
+    dc: &DcId,
+    observations: &'a BTreeMap<HostId, T>,
+    age_ms: impl Fn(&T) -> u64,
+    fresh_ms: u64,
+) -> Vec<(u64, &'a HostId, &'a T)> {
+    let local = observations
+        .iter()
+        .filter(|(name, _)| cache.hosts.get(*name).is_some_and(|host| host.spec.dc == *dc));
+    let mut all: Vec<_> = local.map(|(name, seen)| (age_ms(seen), name, seen)).collect();
+    all.sort_by_key(|(age_ms, ..)| *age_ms);
+    all.truncate(all.partition_point(|(age_ms, ..)| *age_ms <= fresh_ms).max(1));
+    all
+}
+
+fn agents(app: &App, cache: &ResourceCache) -> BTreeMap<DcId, AgentView> {
+    let (observed, fresh_ms) = (app.observed(), app.timing.fresh_ms);
+    let view = |dc: &DcId| {
+        let agents = current(cache, dc, &observed.agents, |seen| app.age_ms(seen.at), fresh_ms);
+        let has_several = cache.hosts.values().filter(|host| host.spec.dc == *dc).nth(1).is_some();
+        let mut instances = BTreeMap::new();
+        for (_, host, seen) in &agents {
+            let qualify = |name: &String| if has_several { format!("{name}@{host}") } else { name.clone() };
+            instances
+                .extend(seen.report.instances.iter().map(|(name, report)| (qualify(name), report.clone())));
+        }
+        let age_ms = agents.first().map(|(age_ms, ..)| *age_ms);
         AgentView {
-            reporting,
+            reporting: age_ms.is_some_and(|age| age <= fresh_ms),
             age_ms,
-            instances: report.map(|report| report.instances.clone()).unwrap_or_default(),
-            host: report.and_then(|report| report.host),
-            versions: report.map(|report| report.versions.clone()).unwrap_or_default(),
+            instances,
+            host: agents
+                .iter()
+                .filter_map(|(.., seen)| seen.report.host)
+                .min_by_key(|host| host.disk_free_bytes),
+            versions: agents.first().map(|(.., seen)| seen.report.versions.clone()).unwrap_or_default(),
         }
     };
     cache.datacenters.keys().map(|dc| (dc.clone(), view(dc))).collect()
@@ -104,10 +141,13 @@ fn agents(app: &App, cache: &ResourceCache) -> BTreeMap<DcId, AgentView> {
 fn gateways(app: &App, cache: &ResourceCache) -> BTreeMap<DcId, GatewayView> {
     let observed = app.observed();
     let view = |dc: &DcId| {
-        let seen = observed.gateways.get(dc);
-        let age_ms = seen.map(|seen| app.age_ms(seen.at));
-        let reporting = age_ms.is_some_and(|age| age <= GATEWAY_FRESH_MS);
-        GatewayView { reporting, age_ms, report: seen.map(|seen| seen.report.clone()) }
+        let gateways = current(cache, dc, &observed.gateways, |seen| app.age_ms(seen.at), GATEWAY_FRESH_MS);
+        let age_ms = gateways.first().map(|(age_ms, ..)| *age_ms);
+        let report = gateways.iter().map(|(.., seen)| seen.report.clone()).reduce(|mut sum, other| {
+            sum.merge(&other);
+            sum
+        });
+        GatewayView { reporting: age_ms.is_some_and(|age| age <= GATEWAY_FRESH_MS), age_ms, report }
     };
     cache.datacenters.keys().map(|dc| (dc.clone(), view(dc))).collect()
 }

@@ -5,14 +5,16 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
+use axum::body::Body;
 use axum::http::header;
-use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{IntoResponse, Response};
+use bytes::Bytes;
 use dujiang_api::{Code, Revision};
 use dujiang_service::http::Disconnect;
 use futures_util::stream;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 
+use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult, store_unreachable};
 use crate::state::App;
 
@@ -27,7 +29,7 @@ const STORE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The sending end of a stream.
 pub(crate) struct Sender {
-    events: mpsc::Sender<Event>,
+    events: mpsc::Sender<Bytes>,
     disconnect: Disconnect,
     app: App,
     _permit: OwnedSemaphorePermit,
@@ -37,6 +39,12 @@ pub(crate) struct Sender {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Closed;
 
+/// Encodes an event once for any number of streams. `json` must be a single line.
+pub(crate) fn encode(name: &str, id: Option<Revision>, json: &str) -> Bytes {
+    let id = id.map(|id| format!("id: {id}\n")).unwrap_or_default();
+    format!("{id}event: {name}\ndata: {json}\n\n").into()
+}
+
 impl Sender {
     /// Sends a JSON event, with a revision as its ID.
     pub(crate) async fn send_json(
@@ -45,12 +53,11 @@ impl Sender {
         id: Option<Revision>,
         data: &impl serde::Serialize,
     ) -> Result<(), Closed> {
-        let event = id.map_or_else(Event::default, |id| Event::default().id(id.to_string()));
-        self.send(event.event(name).json_data(data).map_err(|_| Closed)?).await
+        self.send(encode(name, id, &serde_json::to_string(data).map_err(|_| Closed)?)).await
     }
 
-    /// Sends an event, waiting for a reader that is slow but not for one that has stalled.
-    pub(crate) async fn send(&self, event: Event) -> Result<(), Closed> {
+    /// Sends an [encoded](encode) event, waiting for a reader that is slow but not for one that has stalled.
+    pub(crate) async fn send(&self, event: Bytes) -> Result<(), Closed> {
         match self.events.send_timeout(event, STALL_MAX).await {
             Ok(()) => Ok(()),
             Err(mpsc::error::SendTimeoutError::Closed(_)) => Err(Closed),
@@ -88,7 +95,12 @@ async fn store_disconnected(app: &App) {
 }
 
 /// Responds with an event stream that `produce` feeds.
-pub(crate) fn respond<P, F>(app: &App, disconnect: Disconnect, produce: P) -> ApiResult<Response>
+pub(crate) fn respond<P, F>(
+    app: &App,
+    caller: &Caller,
+    disconnect: Disconnect,
+    produce: P,
+) -> ApiResult<Response>
 where
     P: FnOnce(Sender) -> F,
     F: Future<Output = Result<(), Closed>> + Send + 'static,
@@ -96,16 +108,16 @@ where
     if !app.leader.is_store_reachable() {
         return Err(store_unreachable());
     }
-    let permit = Arc::clone(&app.streams)
+    let permit = Arc::clone(if caller.machine.is_some() { &app.machine_streams } else { &app.streams })
         .try_acquire_owned()
         .map_err(|_| ApiError::retry_after(1, Code::Overloaded, "too many open watches; try again later"))?;
     app.metrics.streams.inc();
     let (events, received) = mpsc::channel(EVENTS_MAX);
     tokio::spawn(produce(Sender { events, disconnect, app: app.clone(), _permit: permit }));
-    let events = stream::unfold(received, async |mut received: mpsc::Receiver<Event>| {
-        let event = received.recv().await?;
-        Some((Ok::<_, Infallible>(event), received))
+    let events = stream::unfold(received, async |mut received: mpsc::Receiver<Bytes>| {
+        let event = tokio::time::timeout(KEEP_ALIVE, received.recv()).await;
+        Some((Ok::<_, Infallible>(event.unwrap_or(Some(Bytes::from_static(b":\n\n")))?), received))
     });
-    let sse = Sse::new(events).keep_alive(KeepAlive::new().interval(KEEP_ALIVE));
-    Ok(([(header::CACHE_CONTROL, "no-store")], sse).into_response())
+    let headers = [(header::CONTENT_TYPE, "text/event-stream"), (header::CACHE_CONTROL, "no-store")];
+    Ok((headers, Body::from_stream(events)).into_response())
 }

@@ -3,6 +3,7 @@
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
+use futures_util::FutureExt as _;
 use jiff::Timestamp;
 use tokio::time::sleep;
 
@@ -41,6 +42,10 @@ async fn watch_store(app: &App) -> dujiang_store::Result<Infallible> {
         if !batch.events.iter().all(|event| event.key().starts_with(leader::PREFIX)) {
             let mut cache = ResourceCache::clone(&app.cache());
             cache.apply(&batch);
+            // Copying the cache costs more than applying a batch, so one copy serves all that have arrived.
+            while let Some(batch) = watch.next().now_or_never() {
+                cache.apply(&batch?);
+            }
             app.publish(cache);
         }
     }

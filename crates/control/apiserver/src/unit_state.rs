@@ -4,15 +4,15 @@ use std::collections::BTreeMap;
 
 use dujiang_api::operation::{Move, Operation};
 use dujiang_api::report::{GatewayReport, ReplicaReport};
-use dujiang_api::unit::Unit;
-use dujiang_api::{DcId, UnitId};
+use dujiang_api::unit::{Phase, Unit};
+use dujiang_api::{DcId, HostId, UnitId};
 use dujiang_unit::Timing;
 use dujiang_unit::controller::{Observation, View};
 use dujiang_unit::safety::{SafetyContext, Serving};
 use jiff::Timestamp;
 
 use crate::cache::ResourceCache;
-use crate::observed::{AgentObservation, Observed};
+use crate::observed::Observed;
 use crate::state::App;
 
 /// A gateway's report is stale after three reporting intervals.
@@ -29,26 +29,36 @@ pub struct ObservedState {
 }
 
 impl ObservedState {
-    /// Takes a snapshot.
-    pub fn of(app: &App, unit: &UnitId) -> Self {
-        let observed = app.observed();
-        let report = |seen: &AgentObservation| {
-            let report = seen.report.units.get(unit)?.clone();
-            Some(Observation { report, age_ms: app.age_ms(seen.at) })
-        };
-        let reports = observed.agents.iter().filter_map(|(dc, seen)| Some((dc.clone(), report(seen)?)));
-        let gateways = observed.gateways.iter().map(|(dc, seen)| {
-            (dc.clone(), Observation { report: seen.report.clone(), age_ms: app.age_ms(seen.at) })
-        });
-        let context = safety_context(app, &observed, unit);
-        Self {
-            reports: reports.collect(),
-            gateways: gateways.collect(),
+    /// Takes a snapshot of the reports from the hosts on which `unit` has its replicas.
+    pub fn of(app: &App, unit: &Unit) -> Self {
+        let (cache, observed) = (app.cache(), app.observed());
+        let mut state = Self {
+            reports: BTreeMap::new(),
+            gateways: BTreeMap::new(),
             now_ms: app.now_ms(),
             wall: Timestamp::now(),
             timing: app.timing,
-            context,
+            context: SafetyContext::default(),
+        };
+        let Ok(id) = UnitId::new(unit.name()) else { return state };
+        for (dc, placement) in &unit.status.placement {
+            let Some(seen) = observed.agents.get(&placement.host) else { continue };
+            let age_ms = app.age_ms(seen.at);
+            let report = seen.report.units.get(&id).cloned();
+            state.reports.extend(report.map(|report| (dc.clone(), Observation { report, age_ms })));
+            // The home's last report, even if stale, gives the load that a failover target must absorb.
+            if age_ms <= app.timing.fresh_ms || *dc == unit.status.home {
+                state.context.hosts.extend(seen.report.host.map(|stats| (dc.clone(), stats)));
+                state
+                    .context
+                    .replica_stats
+                    .extend(seen.report.replica_stats.get(&id).map(|stats| (dc.clone(), *stats)));
+            }
         }
+        state.gateways = gateways(app, &cache, &observed, &id, unit);
+        state.context.serving = Some(serving(app, &cache, &observed, unit));
+        state.context.active_moves = earlier_moves(&cache, &id);
+        state
     }
 
     /// The input of a controller decision about the unit.
@@ -76,27 +86,52 @@ impl ObservedState {
     }
 }
 
-/// Collects the platform-wide inputs of the safety rules.
-fn safety_context(app: &App, observed: &Observed, unit: &UnitId) -> SafetyContext {
-    let cache = app.cache();
-    let is_fresh = |seen: &&AgentObservation| app.age_ms(seen.at) <= app.timing.fresh_ms;
-    let agent = |dc: &DcId| observed.agents.get(dc).filter(is_fresh);
-    let agents = || cache.datacenters.keys().filter_map(|dc| Some((dc.clone(), agent(dc)?)));
-    // A gateway that never reported is ignored; one that stopped reporting counts as down.
-    let gateway =
-        |dc: &DcId| observed.gateways.get(dc).is_none_or(|seen| app.age_ms(seen.at) <= GATEWAY_FRESH_MS);
-    let now = agents().map(|(dc, _)| dc).filter(gateway).collect();
-    // The home's last report, even if stale, gives the load that a failover target must absorb.
-    let home = cache.units.get(unit).map(|record| record.status.home.clone());
-    let last_home = home.and_then(|home| observed.agents.get(&home).map(|seen| (home, seen)));
-    let sources = || agents().chain(last_home.clone());
-    SafetyContext {
-        hosts: sources().filter_map(|(dc, seen)| Some((dc, seen.report.host?))).collect(),
-        replica_stats: sources()
-            .filter_map(|(dc, seen)| Some((dc, *seen.report.replica_stats.get(unit)?)))
-            .collect(),
-        serving: Some(Serving { available: now, total: cache.datacenters.len() }),
-        active_moves: earlier_moves(&cache, unit),
+/// The gateways' reports about a unit, by data center. A move waits for every live gateway; otherwise only the one on
+/// the primary's host matters.
+fn gateways(
+    app: &App,
+    cache: &ResourceCache,
+    observed: &Observed,
+    id: &UnitId,
+    unit: &Unit,
+) -> BTreeMap<DcId, Observation<GatewayReport>> {
+    let hosts: Vec<&HostId> = match unit.status.phase {
+        Phase::Holding { .. } => observed.gateways.keys().collect(),
+        _ => unit.status.host_in(&unit.status.home).into_iter().collect(),
+    };
+    let mut combined = BTreeMap::<DcId, Observation<GatewayReport>>::new();
+    for name in hosts {
+        let (Some(host), Some(seen)) = (cache.hosts.get(name), observed.gateways.get(name)) else { continue };
+        let age_ms = app.age_ms(seen.at);
+        if age_ms > app.timing.gateway_alive_ms() {
+            continue;
+        }
+        let in_flight = seen.report.in_flight.get(id).map(|count| (id.clone(), *count)).into_iter().collect();
+        let report = GatewayReport { table: seen.report.table, in_flight, ..GatewayReport::default() };
+        if let Some(sum) = combined.get_mut(&host.spec.dc) {
+            sum.report.merge(&report);
+            sum.age_ms = sum.age_ms.min(age_ms);
+        } else {
+            combined.insert(host.spec.dc.clone(), Observation { report, age_ms });
+        }
+    }
+    combined
+}
+
+/// The data centers that could serve the unit: those in which its host reports, or, without a replica, any host.
+fn serving(app: &App, cache: &ResourceCache, observed: &Observed, unit: &Unit) -> Serving {
+    let is_fresh = |at| app.age_ms(at) <= app.timing.fresh_ms;
+    let is_available = |dc: &&DcId| {
+        let Some(host) = unit.status.host_in(dc) else {
+            return observed.data_centers.get(*dc).copied().is_some_and(is_fresh);
+        };
+        // A gateway that never reported is ignored; one that stopped reporting counts as down.
+        observed.agents.get(host).is_some_and(|seen| is_fresh(seen.at))
+            && observed.gateways.get(host).is_none_or(|seen| app.age_ms(seen.at) <= GATEWAY_FRESH_MS)
+    };
+    Serving {
+        available: cache.datacenters.keys().filter(is_available).cloned().collect(),
+        total: cache.datacenters.len(),
     }
 }
 

@@ -74,7 +74,7 @@ async fn close_months(app: &App, now: i64) -> ApiResult<()> {
 
 /// Creates a tenant's invoice unless it exists, and marks the adjustments that it includes.
 async fn issue(app: &App, tenant: &str, intervals: Vec<Interval>, month: Month) -> ApiResult<()> {
-    let name = format!("{tenant}-{month}");
+    let name = month.invoice_name(tenant);
     if app.store().get(&InvoiceSpec::key(&name)).await?.is_some() {
         return Ok(());
     }

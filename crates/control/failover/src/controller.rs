@@ -16,28 +16,48 @@ use dujiang_apiserver::state::App;
 use dujiang_apiserver::unit_state::ObservedState;
 use dujiang_store::{Txn, TxnOutcome, resources};
 use dujiang_unit::controller::{Change, ControllerState, Decision, Effect, View, decide};
+use tokio::time::Instant;
 
 /// Reconciliation interval; small compared with every timeout of the state machine.
 const TICK: Duration = Duration::from_millis(100);
+/// The pause after a pass over all units, relative to its duration. It leaves time for lease renewals in a large fleet.
+const PAUSE_FACTOR: u32 = 9;
 /// The workflow step during which the state machine owns an operation.
 pub(crate) const CUTOVER_STEP: &str = "cutover";
 
-/// Reconciles all units on every report, write and tick, until the server stops.
+/// Reconciles a unit on each report about it, and all units on every write and tick, until the server stops.
 pub(crate) async fn run(app: App) {
     let mut tick = tokio::time::interval(TICK);
     tick.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+    let mut next_pass = Instant::now();
     loop {
-        tokio::select! {
-            _ = tick.tick() => {}
-            () = app.wake.notified() => {}
-        }
+        let all = async {
+            if Instant::now() < next_pass {
+                tokio::time::sleep_until(next_pass).await;
+            }
+            tokio::select! {
+                _ = tick.tick() => {}
+                () = app.wake.notified() => {}
+            }
+        };
+        let reported = tokio::select! {
+            () = all => None,
+            units = app.next_reported() => Some(units),
+        };
         let Some(term) = app.leader.term() else { continue };
-        let cache = app.cache();
+        let (cache, started) = (app.cache(), Instant::now());
+        if let Some(units) = reported {
+            for (id, unit) in units.iter().filter_map(|id| cache.units.get_key_value(id)) {
+                reconcile(&app, term, id, unit);
+            }
+            continue;
+        }
         app.retain_units(&cache);
         app.observed().retain(&cache);
         for (id, unit) in &cache.units {
             reconcile(&app, term, id, unit);
         }
+        next_pass = Instant::now() + TICK.min(started.elapsed() * PAUSE_FACTOR);
     }
 }
 
@@ -50,7 +70,7 @@ fn reconcile(app: &App, term: Revision, id: &UnitId, unit: &Unit) {
         return;
     }
     // Observe inside the cell's lock, so that the time and the reports are not older than the last lease grant.
-    match cell.decide(|state| decide_isolated(&ObservedState::of(app, id).view(unit, None), state)) {
+    match cell.decide(|state| decide_isolated(&ObservedState::of(app, unit).view(unit, None), state)) {
         Decision::Keep { reason } => {
             if cell.set_waiting(&reason) {
                 tracing::info!(unit = %id, phase = %unit.status.phase, epoch = %unit.status.epoch, reason, "waiting");

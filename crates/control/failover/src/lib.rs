@@ -1,9 +1,11 @@
-//! The failover service of the control plane: the unit controller, its workflows, readiness checks and signed evidence.
+//! The failover service of the control plane: the unit controller, replica placement, their workflows, readiness checks and signed evidence.
 //!
 //! Decisions come from the pure state machine in `dujiang-unit`; this crate connects it to the API server.
 
 mod controller;
 mod evidence;
+mod faults;
+mod placement;
 mod readiness;
 pub mod restore;
 mod workflows;
@@ -17,9 +19,12 @@ pub use evidence::archive::Signing;
 pub fn extensions(signing: Signing) -> Extensions {
     let mut extensions = Extensions::default();
     workflows::register(&mut extensions.workflows);
+    faults::routes(&mut extensions.routes);
     readiness::routes(&mut extensions.routes);
     evidence::handlers::routes(&mut extensions.routes);
     extensions.state(Arc::new(signing));
+    extensions.admission.push(Box::new(placement::InitialPlacement));
+    extensions.controller("placement", placement::run);
     extensions.task("unit controller", controller::run);
     extensions.task("evidence recorder", evidence::recorder::run);
     extensions.task("evidence retention", evidence::archive::prune_periodically);

@@ -31,7 +31,7 @@ pub(crate) fn routes(routes: &mut Routes) {
 async fn get_readiness(State(app): State<App>) -> Json<Readiness> {
     let mut candidates = Vec::new();
     for (id, unit) in &app.cache().units {
-        let observed = ObservedState::of(&app, id);
+        let observed = ObservedState::of(&app, unit);
         let (view, lag) = (observed.view(unit, None), app.observed().progress(id));
         candidates.extend(unit.spec.replicas.iter().map(|dc| failover_readiness(id, &view, &lag, dc)));
     }
@@ -51,14 +51,14 @@ async fn create_preflight_check(
         Ok(Scope { target, data_centers: [request.dc.clone()].into(), ..Scope::default() })
     };
     let PreflightRequest { unit, dc, test_promotion } = body.authorize_only_in(&app, scope).await?;
-    if !app.cache().units.get(&unit).is_some_and(|unit| unit.spec.replicas.contains(&dc)) {
+    let Some(host) = app.cache().units.get(&unit).and_then(|unit| unit.status.host_in(&dc).cloned()) else {
         return Err(ApiError::new(Code::NotFound, format!("{dc} has no replica of {unit}")));
-    }
+    };
     let check = PreflightCheck { id: format!("preflight-{}", Uuid::new_v4().simple()), unit, test_promotion };
-    let latest = app.observed().agents.get(&dc).and_then(|agent| agent.report.preflight.clone());
+    let latest = app.observed().agents.get(&host).and_then(|agent| agent.report.preflight.clone());
     let (mut queue, now) = (app.preflight(), Instant::now());
     queue
-        .enqueue(&dc, check.clone(), latest.as_ref(), now)
+        .enqueue(&host, check.clone(), latest.as_ref(), now)
         .map_err(|reason| ApiError::new(Code::Rejected, reason))?;
     tracing::info!(requested_by, %dc, unit = %check.unit, test_promotion, id = check.id, "preflight check requested");
     Ok((StatusCode::CREATED, Json(queue.waiting(&check.id, now))))

@@ -73,8 +73,12 @@ actions! {
     UnitsRebuild = "units.rebuild", Change;
     /// Read the reports that an application declares.
     ReportsRead = "reports.read", Denied;
+    /// Obtain read-only database credentials, or read loss manifests.
+    DatabasesRead = "databases.read", Start;
     /// Drain traffic from a data center, or restore it.
     DataCentersDrain = "datacenters.drain", Change;
+    /// Cordon, uncordon or drain a host.
+    HostsDrain = "hosts.drain", Change;
     /// Run a command in a machine.
     MachinesExec = "machines.exec", Start;
     /// Restore a snapshot, or cancel a deletion.
@@ -99,7 +103,7 @@ actions! {
     TokensWrite = "tokens.write", Change;
     /// Exchange a join token for an agent certificate.
     HostsJoin = "hosts.join", Change;
-    /// Obtain certificates for a data center's processes.
+    /// Obtain certificates and database passwords for a host's processes.
     CertificatesIssue = "certificates.issue", None;
     /// Submit an agent report and renew leases.
     AgentsReport = "agents.report", None;

@@ -112,6 +112,15 @@ when
         ]
 };
 
+// Databases contain the customers' data. Every request for access is audited.
+@id("read-databases")
+permit (
+    principal,
+    action == Action::"databases.read",
+    resource
+)
+when { principal in [Role::"operator", Role::"auditor"] };
+
 // Users, tokens and the audit log.
 @id("read-access-control")
 permit (
@@ -218,6 +227,7 @@ permit (
         Action::"units.allow-failover",
         Action::"units.rebuild",
         Action::"datacenters.drain",
+        Action::"hosts.drain",
         Action::"alerts.silence",
         Action::"preflight-checks.create",
         Action::"evidence.create",

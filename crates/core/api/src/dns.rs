@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 pub use crate::network::AddressRange;
-use crate::{DcId, RegionId, Revision};
+use crate::{DcId, HostId, RegionId, Revision};
 
 /// The DNS names of an application.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -98,21 +98,23 @@ fn is_label(text: &str) -> bool {
 pub struct DnsTable {
     /// The application's DNS spec.
     pub spec: DnsSpec,
-    /// Endpoints by data center.
-    pub data_centers: BTreeMap<DcId, DnsEndpoint>,
+    /// Gateways by host.
+    pub gateways: BTreeMap<HostId, DnsEndpoint>,
     /// The zone's serial number: the revision of the application.
     pub serial: Revision,
 }
 
-/// A data center as a DNS target.
+/// A gateway as a DNS target.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DnsEndpoint {
-    /// The data center's region.
+    /// Its data center.
+    pub dc: DcId,
+    /// Its region.
     pub region: RegionId,
     /// Address for clients and resolvers.
     #[schema(value_type = String)]
     pub address: IpAddr,
-    /// Address for health checks by other data centers.
+    /// Address for health checks by other gateways.
     #[schema(value_type = String)]
     pub health: SocketAddr,
     /// Whether it is excluded from DNS responses.
@@ -133,42 +135,49 @@ impl DnsTable {
         self.spec.resolvers.iter().any(|range| range.contains(resolver))
     }
 
-    /// The undrained data centers with a positive weight, preferring reachable ones and then the client's
+    /// The undrained gateways with a positive weight, preferring reachable ones and then the client's
     /// region. If none is reachable it fails open, because the fault is probably local.
     pub fn candidates(
         &self,
         region: Option<&RegionId>,
-        unreachable: &BTreeSet<DcId>,
-    ) -> Vec<(&DcId, &DnsEndpoint, u16)> {
+        unreachable: &BTreeSet<HostId>,
+    ) -> Vec<(&HostId, &DnsEndpoint, u16)> {
         let weight = |dc: &DcId| self.spec.weights.get(dc).copied().unwrap_or(1);
         let eligible: Vec<_> = self
-            .data_centers
+            .gateways
             .iter()
-            .map(|(dc, endpoint)| (dc, endpoint, weight(dc)))
+            .map(|(host, endpoint)| (host, endpoint, weight(&endpoint.dc)))
             .filter(|(_, endpoint, weight)| !endpoint.drained && *weight > 0)
             .collect();
         let reachable: Vec<_> =
-            eligible.iter().filter(|(dc, ..)| !unreachable.contains(*dc)).copied().collect();
+            eligible.iter().filter(|(host, ..)| !unreachable.contains(*host)).copied().collect();
         let reachable = if reachable.is_empty() { eligible } else { reachable };
         let local: Vec<_> =
             reachable.iter().filter(|(_, endpoint, _)| Some(&endpoint.region) == region).copied().collect();
         if local.is_empty() { reachable } else { local }
     }
 
-    /// Selects a candidate in proportion to its weight, given a uniformly random `draw`.
+    /// Selects a data center in proportion to its weight and then one of its gateways, given a uniformly random `draw`.
     pub fn pick(
         &self,
         region: Option<&RegionId>,
-        unreachable: &BTreeSet<DcId>,
+        unreachable: &BTreeSet<HostId>,
         draw: u64,
-    ) -> Option<(&DcId, &DnsEndpoint)> {
-        let candidates = self.candidates(region, unreachable);
-        let total: u64 = candidates.iter().map(|(_, _, weight)| u64::from(*weight)).sum();
-        let mut remaining = draw % total.max(1);
-        for (dc, endpoint, weight) in candidates {
-            match remaining.checked_sub(u64::from(weight)) {
+    ) -> Option<(&HostId, &DnsEndpoint)> {
+        let mut data_centers = BTreeMap::<_, (u64, Vec<_>)>::new();
+        for (host, endpoint, weight) in self.candidates(region, unreachable) {
+            data_centers.entry(&endpoint.dc).or_insert((weight.into(), Vec::new())).1.push((host, endpoint));
+        }
+        let total = data_centers.values().map(|(weight, _)| weight).sum::<u64>().max(1);
+        let mut remaining = draw % total;
+        for (weight, gateways) in data_centers.into_values() {
+            match remaining.checked_sub(weight) {
                 Some(rest) => remaining = rest,
-                None => return Some((dc, endpoint)),
+                None => {
+                    return gateways
+                        .get(usize::try_from(draw / total % gateways.len() as u64).ok()?)
+                        .copied();
+                }
             }
         }
         None
@@ -183,6 +192,10 @@ mod tests {
         DcId::new(name).unwrap()
     }
 
+    fn host(name: &str) -> HostId {
+        HostId::new(name).unwrap()
+    }
+
     fn region(name: &str) -> RegionId {
         RegionId::new(name).unwrap()
     }
@@ -191,12 +204,13 @@ mod tests {
         let endpoint = |name: &str, region_name: &str, number: u8| {
             let address = IpAddr::from([10, 0, number, 1]);
             let endpoint = DnsEndpoint {
+                dc: dc(name),
                 region: region(region_name),
                 address,
                 health: SocketAddr::new(address, 7201),
                 drained: false,
             };
-            (dc(name), endpoint)
+            (name.parse().unwrap(), endpoint)
         };
         let ranges = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect();
         DnsTable {
@@ -212,7 +226,7 @@ mod tests {
                 ]),
                 resolvers: ranges(&["203.0.113.0/28"]),
             },
-            data_centers: BTreeMap::from([
+            gateways: BTreeMap::from([
                 endpoint("a", "north", 1),
                 endpoint("b", "north", 2),
                 endpoint("c", "south", 3),
@@ -285,9 +299,9 @@ mod tests {
         for (case, from, unreachable, drained, expected) in cases {
             let mut table = table();
             for name in *drained {
-                table.data_centers.get_mut(&dc(name)).unwrap().drained = true;
+                table.gateways.get_mut(&host(name)).unwrap().drained = true;
             }
-            let unreachable = unreachable.iter().map(|name| dc(name)).collect();
+            let unreachable = unreachable.iter().map(|name| host(name)).collect();
             let from = from.map(region);
             let selected = table.candidates(from.as_ref(), &unreachable);
             let selected: Vec<&str> = selected.iter().map(|(dc, ..)| dc.as_str()).collect();
@@ -306,7 +320,7 @@ mod tests {
         assert_eq!((count(&table, "a"), count(&table, "b")), (300, 100));
         table.spec.weights.insert(dc("a"), 0);
         assert_eq!((count(&table, "a"), count(&table, "b")), (0, 400));
-        table.data_centers.clear();
+        table.gateways.clear();
         assert_eq!(table.pick(None, &BTreeSet::new(), 1), None);
     }
 }

@@ -1,14 +1,15 @@
 //! Parameters of a drill, which injects a fault or moves a unit under load and measures the effect on clients.
 
 use std::fmt;
+use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::Kind;
 use crate::operation::{Params, Target};
 use crate::platform::DataCenterSpec;
 use crate::unit::UnitSpec;
+use crate::{Kind, UnitId};
 
 /// The kind of object that a drill targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -38,6 +39,32 @@ pub struct Drill {
     /// Requests per second of the application's workload.
     #[serde(default = "default_rate")]
     pub rate: u32,
+    /// Whether the requester's own command runs the drill. Otherwise `dujiang up` or `dujiang drill execute` does.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub attended: bool,
+}
+
+/// Body of an agent's `POST /v1/faults`, by which a control server injects a drill's fault.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "name", rename_all = "kebab-case")]
+pub enum HostFault {
+    /// Kills every process of the host, and keeps them down.
+    PowerOff {
+        /// The drill. The outage ends early if it is cancelled.
+        operation: String,
+        /// Duration of the outage.
+        seconds: u32,
+    },
+    /// Kills the postmaster of a unit's replica.
+    KillPostmaster {
+        /// The unit.
+        unit: UnitId,
+    },
+}
+
+impl HostFault {
+    /// Time from an agent's response to the power failure. It lets a control server on that host respond to the drill.
+    pub const POWER_OFF_DELAY: Duration = Duration::from_millis(500);
 }
 
 /// Long enough for every component to react and settle.
@@ -63,7 +90,7 @@ impl Params for Drill {
 
 impl fmt::Display for Drill {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { kind, object, moves, seconds, rate } = self;
+        let Self { kind, object, moves, seconds, rate, .. } = self;
         match (kind, moves) {
             (_, Some(1)) => write!(f, "move {object}"),
             (_, Some(count)) => write!(f, "move {object} {count} times"),

@@ -100,6 +100,10 @@ name_type!(
     DcId
 );
 name_type!(
+    /// A host, e.g. `chengdu-1a`.
+    HostId
+);
+name_type!(
     /// A unit: a slice of customers with its own database.
     UnitId
 );

@@ -1,10 +1,10 @@
-//! Join tokens, with which a new host becomes a data center's agent.
+//! Join tokens, with which a new host obtains its credentials.
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::DcId;
+use crate::HostId;
 use crate::protocol::Certificate;
 
 /// A join token, without its secret.
@@ -12,8 +12,8 @@ use crate::protocol::Certificate;
 pub struct JoinToken {
     /// Identifier.
     pub id: String,
-    /// The data center to join.
-    pub dc: DcId,
+    /// The host that may join.
+    pub host: HostId,
     /// The user who created it.
     pub created_by: String,
     /// Creation time.
@@ -44,8 +44,8 @@ pub struct TokenUse {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct JoinTokenRequest {
-    /// The data center to join.
-    pub dc: DcId,
+    /// The host that may join.
+    pub host: HostId,
     /// Lifetime in seconds, at most seven days.
     pub ttl_s: u32,
     /// A PEM certificate signing request for the token's key, which never leaves the client.

@@ -5,13 +5,16 @@
 pub mod access_class;
 pub mod app_report;
 pub mod auth;
+pub mod backend;
 pub mod config;
+pub mod database_access;
 pub mod discovery;
 pub mod dns;
 pub mod drill;
 pub mod error;
 pub mod health;
 pub mod hooks;
+pub mod host;
 pub mod ids;
 pub mod join;
 pub mod kind;
@@ -38,7 +41,9 @@ pub mod validation;
 
 pub use access_class::AccessClass;
 pub use error::{Code, ErrorCode, Problem};
-pub use ids::{AppId, DcId, Epoch, OperationId, PlatformId, RegionId, Revision, Slot, SlotRange, UnitId};
+pub use ids::{
+    AppId, DcId, Epoch, HostId, OperationId, PlatformId, RegionId, Revision, Slot, SlotRange, UnitId,
+};
 pub use kind::{Kind, Object, Reference, ResourceSet, Scope};
 pub use position::{Lsn, Position};
 pub use registry::{DynKind, Registry};

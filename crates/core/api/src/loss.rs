@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::{DcId, Epoch, Lsn, Position, UnitId};
+use crate::{DcId, Epoch, HostId, Lsn, Position, UnitId};
 
 /// Name of the manifest in a directory of diverged WAL.
 pub const LOSSES_FILE: &str = "losses.json";
@@ -38,6 +38,15 @@ pub struct LossManifest {
     /// Why the manifest is incomplete, in which case the preserved WAL needs manual analysis.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub incomplete: Option<String>,
+}
+
+/// Response of `GET /v1/units/{name}/losses`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnitLosses {
+    /// The unit's manifests by location, which is `HOST:PATH`.
+    pub manifests: BTreeMap<String, LossManifest>,
+    /// The hosts that could not be searched, each with the cause.
+    pub unreachable: BTreeMap<HostId, String>,
 }
 
 /// A line of a gateway's response journal: the response to a write with an idempotency key.

@@ -72,6 +72,11 @@ impl Network {
         self.0.addr().is_loopback()
     }
 
+    /// Whether the network contains the address.
+    pub fn contains(self, address: IpAddr) -> bool {
+        matches!(address, IpAddr::V4(address) if self.0.contains(&address))
+    }
+
     /// Whether the networks share an address.
     pub fn overlaps(self, other: Self) -> bool {
         self.0.contains(&other.0) || other.0.contains(&self.0)

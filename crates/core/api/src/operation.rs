@@ -9,7 +9,8 @@ use serde_json::Value;
 use utoipa::ToSchema;
 
 use crate::access_class::AccessClass;
-use crate::ids::{DcId, Epoch, Revision, UnitId};
+use crate::host::HostSpec;
+use crate::ids::{DcId, Epoch, HostId, Revision, UnitId};
 use crate::kind::{Kind, Reference, Scope};
 use crate::platform::DataCenterSpec;
 use crate::resource::Resource;
@@ -375,6 +376,21 @@ params! {
         /// The data center.
         pub dc: DcId,
     }
+    /// Stops placing replicas on a host.
+    CordonHost = "cordon-host", |p| Target::new(HostSpec::PLURAL, p.host.as_str()), {
+        /// The host.
+        pub host: HostId,
+    }
+    /// Returns a cordoned or drained host to service.
+    UncordonHost = "uncordon-host", |p| Target::new(HostSpec::PLURAL, p.host.as_str()), {
+        /// The host.
+        pub host: HostId,
+    }
+    /// Moves a host's replicas to other hosts without failing a request.
+    DrainHost = "drain-host", |p| Target::new(HostSpec::PLURAL, p.host.as_str()), {
+        /// The host.
+        pub host: HostId,
+    }
     /// Directs clients to a drained data center again.
     Undrain = "undrain", |p| Target::new(DataCenterSpec::PLURAL, p.dc.as_str()), {
         /// The data center.
@@ -423,9 +439,9 @@ params! {
         pub object: String,
     }
     /// Activates a join token after approval.
-    Join = "join", |p| Target::new(DataCenterSpec::PLURAL, p.dc.as_str()), {
-        /// The data center that the host joins.
-        pub dc: DcId,
+    Join = "join", |p| Target::new(HostSpec::PLURAL, p.host.as_str()), {
+        /// The host.
+        pub host: HostId,
         /// The token's id.
         pub token: String,
     }

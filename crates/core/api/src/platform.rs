@@ -1,7 +1,6 @@
-//! Specs of data centers and applications, and the addresses derived from them.
+//! Specs of data centers and applications.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -43,13 +42,13 @@ pub struct Drained {
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct Empty {}
 
-/// A failure domain with its own network, agent and gateway.
+/// A failure domain with its own network and hosts.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DataCenterSpec {
     /// The data center's region.
     pub region: RegionId,
-    /// The IPv4 network in which its processes listen, such as `127.0.11.0/24`.
+    /// The IPv4 network that contains the addresses of its hosts, such as `10.1.0.0/24`.
     pub network: Network,
     /// Gateway settings.
     pub gateway: GatewaySpec,
@@ -58,103 +57,7 @@ pub struct DataCenterSpec {
     pub telemetry: TelemetrySpec,
 }
 
-impl DataCenterSpec {
-    /// Host number of agent, gateway and databases.
-    pub const HOST_MAIN: u8 = 1;
-    /// Host number of the console. It differs from the gateway's because cookies are not isolated by port.
-    pub const HOST_CONSOLE: u8 = 2;
-    /// Host number of application instances.
-    pub const HOST_APPS: u8 = 10;
-    /// Port of the control server in a replicated control plane.
-    pub const PORT_CONTROL: u16 = 7000;
-    /// Port of the console.
-    pub const PORT_CONSOLE: u16 = 7080;
-    /// Client port of the etcd member.
-    pub const PORT_ETCD: u16 = 2379;
-    /// Peer port of the etcd member.
-    pub const PORT_ETCD_PEER: u16 = 2380;
-    /// Port of the telemetry collector. Prometheus and Alertmanager use the next four.
-    pub const PORT_TELEMETRY: u16 = 7300;
-    /// Checks that a port of the main host is at least `min` and is not used by the platform.
-    pub(crate) fn check_port(port: u16, min: u16) -> Result<(), String> {
-        let user = match port {
-            _ if port < min => return Err(format!("{port} is not between {min} and 65535")),
-            Self::PORT_ETCD | Self::PORT_ETCD_PEER => "etcd member",
-            Self::PORT_CONTROL => "control server",
-            7100 => "agent",
-            7200 | 7201 => "gateway",
-            Self::PORT_TELEMETRY..=7304 => "telemetry collector",
-            _ => return Ok(()),
-        };
-        Err(format!("{port} is reserved for the {user}; choose another port"))
-    }
-    /// Address of agent, gateway and databases.
-    pub fn main_host(&self) -> IpAddr {
-        self.network.host(Self::HOST_MAIN)
-    }
-    /// Address of the control server in a replicated control plane.
-    pub fn control_address(&self) -> SocketAddr {
-        SocketAddr::new(self.main_host(), Self::PORT_CONTROL)
-    }
-    /// Address of the console; see [`Self::console_address_for`].
-    pub fn console_address(&self, has_tls: bool) -> Option<SocketAddr> {
-        Self::console_address_for(self.main_host(), has_tls)
-    }
-    /// Address of the console, given the main host address. `None` outside loopback unless it has TLS.
-    pub fn console_address_for(main: IpAddr, has_tls: bool) -> Option<SocketAddr> {
-        let IpAddr::V4(main) = main else { return None };
-        let host = u32::from(main) + u32::from(Self::HOST_CONSOLE - Self::HOST_MAIN);
-        (has_tls || main.is_loopback())
-            .then(|| SocketAddr::new(Ipv4Addr::from(host).into(), Self::PORT_CONSOLE))
-    }
-    /// Client address of the etcd member.
-    pub fn etcd_address(&self) -> SocketAddr {
-        SocketAddr::new(self.main_host(), Self::PORT_ETCD)
-    }
-    /// Peer address of the etcd member.
-    pub fn etcd_peer_address(&self) -> SocketAddr {
-        SocketAddr::new(self.main_host(), Self::PORT_ETCD_PEER)
-    }
-    /// Address of the agent's promise and metrics endpoints.
-    pub fn agent_address(&self) -> SocketAddr {
-        SocketAddr::new(self.network.host(Self::HOST_MAIN), 7100)
-    }
-    /// Client address of the gateway.
-    pub fn gateway_address(&self) -> SocketAddr {
-        SocketAddr::new(self.network.host(Self::HOST_MAIN), self.gateway.port)
-    }
-    /// Base URL of the gateway for clients.
-    pub fn gateway_url(&self) -> String {
-        let scheme = if self.gateway.plain_http { "http" } else { "https" };
-        format!("{scheme}://{}", self.gateway_address())
-    }
-    /// Address of the gateway for other gateways.
-    pub fn mesh_address(&self) -> SocketAddr {
-        SocketAddr::new(self.network.host(Self::HOST_MAIN), 7200)
-    }
-    /// Address of the gateway's health and metrics endpoints.
-    pub fn gateway_admin_address(&self) -> SocketAddr {
-        SocketAddr::new(self.network.host(Self::HOST_MAIN), 7201)
-    }
-    /// Address of the telemetry collector.
-    pub fn telemetry_address(&self) -> SocketAddr {
-        SocketAddr::new(self.network.host(Self::HOST_MAIN), Self::PORT_TELEMETRY)
-    }
-    /// Private addresses of the collector's Prometheus and Alertmanager processes.
-    pub fn engine_addresses(&self) -> [SocketAddr; 4] {
-        [1, 2, 3, 4].map(|offset| SocketAddr::new(self.main_host(), Self::PORT_TELEMETRY + offset))
-    }
-    /// Address of a unit's database.
-    pub fn database_address(&self, port: u16) -> SocketAddr {
-        SocketAddr::new(self.network.host(Self::HOST_MAIN), port)
-    }
-    /// Address of an application instance, numbered from 0.
-    pub fn instance_address(&self, app: &ApplicationSpec, number: u16) -> SocketAddr {
-        SocketAddr::new(self.network.host(Self::HOST_APPS), app.port + number)
-    }
-}
-
-/// Settings of a data center's gateway.
+/// Settings of the gateway on each host of a data center.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct GatewaySpec {
@@ -188,7 +91,7 @@ pub struct ApplicationSpec {
     pub env: BTreeMap<String, String>,
     /// Data centers it runs in.
     pub data_centers: BTreeSet<DcId>,
-    /// Instances per data center.
+    /// Instances per host.
     pub instances: u16,
     /// Port of the first instance; the n-th listens on `port + n`.
     pub port: u16,
@@ -212,6 +115,11 @@ pub struct ApplicationSpec {
 }
 
 impl ApplicationSpec {
+    /// The ports of its instances on each host.
+    pub(crate) fn ports(&self) -> std::ops::Range<u16> {
+        self.port..self.port.saturating_add(self.instances)
+    }
+
     pub(crate) fn dns_port(&self) -> Option<u16> {
         self.dns.as_ref().map(|dns| dns.port)
     }

@@ -2,10 +2,12 @@
 //! requests.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::host::HostSpec;
 use crate::readiness::{PreflightCheck, PreflightStatus};
 use crate::report::{GatewayReport, InstanceReport, ReplicaReport};
 use crate::rpo::{HostStats, ReplicaStats};
@@ -42,7 +44,7 @@ pub fn client_key(stored: &str) -> &str {
     stored.strip_prefix(KEY_SCOPE_MARK).and_then(|rest| rest.split_once(' ')).map_or(stored, |(_, key)| key)
 }
 
-/// Body of `POST /v1/agents/{dc}/report`: an agent's observed state and lease renewals.
+/// Body of `POST /v1/agents/{host}/report`: an agent's observed state and lease renewals.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AgentReport {
     /// The agent's data center.
@@ -117,7 +119,7 @@ pub struct PromiseReply {
     pub reason: String,
 }
 
-/// Body of `POST /v1/gateways/{dc}/report`.
+/// Body of `POST /v1/gateways/{host}/report`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct GatewayReportRequest {
     /// The gateway's observed state.
@@ -160,18 +162,33 @@ pub struct JoinReply {
     /// The agent's certificate.
     #[serde(flatten)]
     pub certificate: Certificate,
-    /// The secret from which database passwords are derived.
-    pub secret: PlatformSecret,
+    /// The host's spec.
+    pub host: HostSpec,
+    /// Address of each data center's control host.
+    #[schema(value_type = BTreeMap<String, String>)]
+    pub members: BTreeMap<DcId, IpAddr>,
+    /// For a control host, the keys and settings of the control plane, by path within the data directory.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub files: BTreeMap<String, Secret>,
 }
 
-/// The platform's secret as text. Debug output does not show it.
-#[derive(Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(transparent)]
-pub struct PlatformSecret(pub String);
+/// Response to `GET /v1/keyring`: the credentials that the calling agent's host needs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct HostKeys {
+    /// Database passwords by unit and role, for the units with a replica on the host.
+    pub passwords: BTreeMap<UnitId, BTreeMap<String, Secret>>,
+    /// The key that signs messages between units, in hexadecimal.
+    pub message_key: Secret,
+}
 
-impl std::fmt::Debug for PlatformSecret {
+/// Secret text. Debug output does not show it.
+#[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(transparent)]
+pub struct Secret(pub String);
+
+impl std::fmt::Debug for Secret {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("PlatformSecret")
+        f.write_str("Secret")
     }
 }
 

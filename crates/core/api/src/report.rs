@@ -139,7 +139,7 @@ pub struct StandbyReport {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct InstanceReport {
     /// Listen address.
-    #[schema(value_type = String, example = "127.0.11.10:9000")]
+    #[schema(value_type = String, example = "127.0.11.1:9000")]
     pub address: SocketAddr,
     /// Whether the process is running and passed a recent readiness probe.
     pub ready: bool,
@@ -152,7 +152,7 @@ pub struct InstanceReport {
 }
 
 /// One gateway's view of the routing table.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct GatewayReport {
     /// Version of the table it routes by.
     pub table: Revision,
@@ -166,6 +166,24 @@ pub struct GatewayReport {
     /// Counters of requests from its direct clients, by unit. They reset when the gateway restarts.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub requests: BTreeMap<UnitId, RequestTotals>,
+}
+
+impl GatewayReport {
+    /// Adds another gateway's counters, and keeps the older table version.
+    pub fn merge(&mut self, other: &Self) {
+        self.table = self.table.min(other.table);
+        for (sums, counts) in [(&mut self.in_flight, &other.in_flight), (&mut self.held, &other.held)] {
+            for (unit, count) in counts {
+                let sum = sums.entry(unit.clone()).or_default();
+                *sum = sum.saturating_add(*count);
+            }
+        }
+        for (unit, totals) in &other.requests {
+            let sum = self.requests.entry(unit.clone()).or_default();
+            sum.total = sum.total.saturating_add(totals.total);
+            sum.failed = sum.failed.saturating_add(totals.failed);
+        }
+    }
 }
 
 /// Request counters of a gateway.

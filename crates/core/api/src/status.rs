@@ -6,12 +6,13 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::host::HostPhase;
 use crate::operation::Operation;
 use crate::platform::Drained;
 use crate::report::{GatewayReport, InstanceReport, ReplicaReport};
 use crate::rpo::{CurrentRpo, HostStats, ReplicationLag};
 use crate::unit::Unit;
-use crate::{DcId, Revision, UnitId};
+use crate::{DcId, HostId, Revision, UnitId};
 
 /// The state of the whole platform.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
@@ -27,9 +28,12 @@ pub struct Status {
     pub routing: Revision,
     /// Units by name.
     pub units: BTreeMap<UnitId, UnitView>,
-    /// Agents by data center; every data center has an entry.
+    /// Hosts by name.
+    #[serde(default)]
+    pub hosts: BTreeMap<HostId, HostView>,
+    /// The agents of each data center, combined; every data center has an entry.
     pub agents: BTreeMap<DcId, AgentView>,
-    /// Gateways by data center; every data center has an entry.
+    /// The gateways of each data center, combined; every data center has an entry.
     pub gateways: BTreeMap<DcId, GatewayView>,
     /// Unfinished operations.
     pub operations: Vec<Operation>,
@@ -92,16 +96,29 @@ pub struct ReplicaView {
     pub lag_bytes: Option<u64>,
 }
 
-/// Status of one agent.
+/// Status of one host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct HostView {
+    /// Its data center.
+    pub dc: DcId,
+    /// Its maintenance phase.
+    pub phase: HostPhase,
+    /// Whether its agent's report is fresh. If not, the state is unknown.
+    pub reporting: bool,
+    /// Milliseconds since its agent reported; `None` if it never did.
+    pub age_ms: Option<u64>,
+}
+
+/// Status of the agents of a data center. They count as reporting if one of them is; `Status::hosts` lists each.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct AgentView {
     /// Whether the report is fresh. If not, the state is unknown.
     pub reporting: bool,
     /// Milliseconds since it reported; `None` if it never did.
     pub age_ms: Option<u64>,
-    /// Application instances and the gateway, as last reported.
+    /// Application instances and gateways, as last reported. With several hosts the keys are `NAME@HOST`.
     pub instances: BTreeMap<String, InstanceReport>,
-    /// Host statistics; `None` if unavailable.
+    /// Statistics of the host with the least free disk space; `None` if unavailable.
     #[serde(default)]
     pub host: Option<HostStats>,
     /// Versions of `postgresql` and `dujiang`.
@@ -109,7 +126,7 @@ pub struct AgentView {
     pub versions: BTreeMap<String, String>,
 }
 
-/// Status of one gateway.
+/// Status of the gateways of a data center: the sum of their counters, and their oldest routing table.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct GatewayView {
     /// Whether the report is fresh. If not, the state is unknown.

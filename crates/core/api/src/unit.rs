@@ -3,7 +3,7 @@
 //! Agents, gateways and applications all derive their behavior from this one resource, so a single
 //! compare-and-set changes the unit everywhere.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
 use jiff::Timestamp;
@@ -11,10 +11,13 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::health::RebuildRequest;
-use crate::{AppId, Condition, DcId, Epoch, OperationId, Resource, Slot, SlotRange};
+use crate::{AppId, Condition, DcId, Epoch, HostId, OperationId, RegionId, Resource, Slot, SlotRange};
 
 /// A unit resource.
 pub type Unit = Resource<UnitSpec, UnitStatus>;
+
+/// The condition that a unit has, with status `False`, while no host can be found for one of its replicas.
+pub const PLACED: &str = "Placed";
 
 /// Replication mode of a unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -24,6 +27,17 @@ pub enum Durability {
     Synchronous,
     /// Commits do not wait for a standby. A failover that may lose data needs an operator.
     Asynchronous,
+}
+
+/// The largest outage that a synchronous unit survives without losing an acknowledged commit.
+#[derive(Debug, Default, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum FailureDomain {
+    /// A standby in any other data center acknowledges commits.
+    #[default]
+    DataCenter,
+    /// Only a standby in another region does. Commits wait for that round trip, and block without such a standby.
+    Region,
 }
 
 /// Conditions for automatic failover, in addition to proof that no commit is lost and that the old primary
@@ -52,11 +66,15 @@ pub struct UnitSpec {
     pub slots: Vec<SlotRange>,
     /// Replication mode.
     pub durability: Durability,
+    /// The largest outage that loses no acknowledged commit.
+    #[serde(default)]
+    pub failure_domain: FailureDomain,
     /// Conditions for automatic failover.
     #[serde(default)]
     pub failover: FailoverPolicy,
-    /// TCP port of the unit's PostgreSQL, the same in every data center.
-    pub port: u16,
+    /// TCP port of the unit's PostgreSQL, the same on every host. If absent, one is allocated for each replica.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub port: Option<u16>,
     /// PostgreSQL's `shared_buffers` in MiB. A change takes effect when a replica restarts.
     #[serde(default = "default_buffers_mb")]
     pub buffers_mb: u16,
@@ -193,6 +211,20 @@ impl fmt::Display for UnverifiedInterval {
     }
 }
 
+/// The location of a replica. It changes only while no claim names the replica.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Placement {
+    /// The host.
+    pub host: HostId,
+    /// TCP port of PostgreSQL on that host.
+    pub port: u16,
+    /// The host's region.
+    pub region: RegionId,
+    /// Whether the replica must leave the sync set and then the host.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub evicting: bool,
+}
+
 /// The controller's decisions about a unit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct UnitStatus {
@@ -204,6 +236,9 @@ pub struct UnitStatus {
     pub phase: Phase,
     /// Claims about acknowledged commits, oldest first. The primary enforces the last one.
     pub claims: Vec<Claim>,
+    /// The location of each replica, by data center. A replica without one is waiting for a host.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub placement: BTreeMap<DcId, Placement>,
     /// The last epoch whose primary was promoted without proof. Older data may hold commits that the primary lacks.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unproven_epoch: Option<Epoch>,
@@ -233,6 +268,21 @@ pub struct UnitStatus {
 }
 
 impl UnitStatus {
+    /// The host of the replica in a data center.
+    pub fn host_in(&self, dc: &DcId) -> Option<&HostId> {
+        self.placement.get(dc).map(|placement| &placement.host)
+    }
+
+    /// The placement of the replica on a host, if there is one.
+    pub fn placement_on(&self, host: &HostId) -> Option<&Placement> {
+        self.placement.values().find(|placement| placement.host == *host)
+    }
+
+    /// Whether a claim depends on the replica in a data center.
+    pub fn is_claimed(&self, dc: &DcId) -> bool {
+        self.claims.iter().any(|claim| claim.primary == *dc || claim.set.members.contains(dc))
+    }
+
     /// The unverified interval that has not ended, if there is one.
     pub fn open_unverified(&self) -> Option<&UnverifiedInterval> {
         self.unverified.iter().find(|interval| interval.until.is_none())

@@ -1,20 +1,22 @@
-//! Compiles the routing table for one data center and maps requests to units.
+//! Compiles the routing table for one host and maps requests to units.
 //!
 //! A lookup costs a few prefix comparisons, one hash and one array access.
 
 use std::borrow::Cow;
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
 use dujiang_api::ids::SLOT_COUNT;
 use dujiang_api::platform::{KeySource, RouteRule};
-use dujiang_api::{AppId, Code, DcId, Epoch, Revision, Slot, UnitId};
+use dujiang_api::{AppId, Code, Epoch, HostId, Revision, Slot, UnitId};
 
+use crate::table::BackendRoute;
 use crate::{Mode, RoutingTable, slot_of_key};
 
 /// Sentinel for a slot without an owner. There are fewer slots, and thus units, than this.
 const UNOWNED: u16 = u16::MAX;
 
-/// A routing table compiled for one data center.
+/// A routing table compiled for one host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CompiledTable {
     /// Version of the table.
@@ -23,9 +25,13 @@ pub struct CompiledTable {
     pub units: Vec<CompiledUnit>,
     /// Applications, by name.
     pub applications: Vec<CompiledApplication>,
+    /// External systems.
+    pub backends: Vec<BackendRoute>,
+    /// Removed hosts.
+    pub revoked: BTreeSet<HostId>,
 }
 
-/// A unit's route from one data center.
+/// A unit's route from one host.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CompiledUnit {
     /// The unit.
@@ -41,12 +47,12 @@ pub struct CompiledUnit {
 /// Where a unit's requests go.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Destination {
-    /// To an instance in this data center.
+    /// To an instance on this host.
     Local,
     /// To the gateway of the unit's home.
     Mesh {
-        /// The home.
-        home: DcId,
+        /// The host of the unit's primary.
+        home: HostId,
         /// Mesh address of the home's gateway.
         address: SocketAddr,
     },
@@ -59,7 +65,7 @@ pub enum Destination {
 pub struct CompiledApplication {
     /// Its name.
     pub id: AppId,
-    /// Its instances in this data center.
+    /// Its instances on this host.
     pub instances: Vec<SocketAddr>,
     routes: Vec<RouteRule>,
     /// Index into [`CompiledTable::units`] by slot.
@@ -71,8 +77,10 @@ pub struct CompiledApplication {
 pub enum Target {
     /// Index into [`CompiledTable::units`].
     Unit(usize),
-    /// Any instance in this data center of the application with this index.
+    /// Any instance on this host of the application with this index.
     Application(usize),
+    /// Index into [`CompiledTable::backends`].
+    Backend(usize),
 }
 
 /// The reason why a request cannot be routed.
@@ -96,15 +104,15 @@ pub enum HeaderText<'a> {
 }
 
 impl CompiledTable {
-    /// Compiles the table for a data center. If slot ranges overlap, the first unit wins.
-    pub fn new(table: &RoutingTable, dc: &DcId) -> Self {
+    /// Compiles the table for a host. If slot ranges overlap, the first unit wins.
+    pub fn new(table: &RoutingTable, host: &HostId) -> Self {
         let mut units = Vec::with_capacity(table.units.len());
         let mut applications: Vec<_> = table
             .applications
             .iter()
             .map(|(id, route)| CompiledApplication {
                 id: id.clone(),
-                instances: route.instances.get(dc).cloned().unwrap_or_default(),
+                instances: route.instances.get(host).cloned().unwrap_or_default(),
                 routes: route.routes.clone(),
                 slots: vec![UNOWNED; usize::from(SLOT_COUNT)].into_boxed_slice(),
             })
@@ -119,7 +127,7 @@ impl CompiledTable {
             }
             let destination = match route.mode {
                 Mode::Hold => Destination::Hold,
-                Mode::Forward if route.home == *dc => Destination::Local,
+                Mode::Forward if route.home == *host => Destination::Local,
                 Mode::Forward => match table.mesh.get(&route.home) {
                     Some(address) => Destination::Mesh { home: route.home.clone(), address: *address },
                     None => Destination::Hold,
@@ -140,7 +148,13 @@ impl CompiledTable {
                 destination,
             });
         }
-        Self { version: table.version, units, applications }
+        Self {
+            version: table.version,
+            units,
+            applications,
+            backends: table.backends.clone(),
+            revoked: table.revoked.clone(),
+        }
     }
 
     /// Routes a request by its path, which may include a query, and its headers.
@@ -158,7 +172,11 @@ impl CompiledTable {
                 detail: "The path contains a \".\" or \"..\" segment. Normalize it.",
             });
         }
-        let (application, rule) = self.rule(path).ok_or(Rejection {
+        let rule = self.rule(path);
+        if let Some(backend) = self.backend(path, rule.map_or(0, |(_, rule)| rule.prefix.len())) {
+            return Ok(Target::Backend(backend));
+        }
+        let (application, rule) = rule.ok_or(Rejection {
             code: Code::RouteUnknown,
             detail: "No application of this platform serves this path.",
         })?;
@@ -181,6 +199,19 @@ impl CompiledTable {
             };
             if best.is_none_or(|(_, other)| rule.prefix.len() > other.prefix.len()) {
                 best = Some((index, rule));
+            }
+        }
+        best
+    }
+
+    /// The backend with the longest matching prefix, if that has more than `length` bytes.
+    fn backend(&self, path: &str, mut length: usize) -> Option<usize> {
+        let mut best = None;
+        for (index, backend) in self.backends.iter().enumerate() {
+            for prefix in &backend.prefixes {
+                if prefix.len() > length && path.starts_with(prefix) {
+                    (best, length) = (Some(index), prefix.len());
+                }
             }
         }
         best

@@ -1,11 +1,11 @@
-//! The routing table, which the control plane derives from units, data centers and applications.
+//! The routing table, which the control plane derives from units, hosts and applications.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use dujiang_api::dns::DnsTable;
 use dujiang_api::platform::RouteRule;
-use dujiang_api::{AppId, DcId, Epoch, Revision, Slot, SlotRange, UnitId};
+use dujiang_api::{AppId, Epoch, HostId, Revision, Slot, SlotRange, UnitId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -16,11 +16,17 @@ pub struct RoutingTable {
     pub version: Revision,
     /// Units, each with its own slots.
     pub units: Vec<UnitRoute>,
-    /// Mesh address of each data center's gateway.
+    /// Mesh address of each host's gateway.
     #[schema(value_type = BTreeMap<String, String>)]
-    pub mesh: BTreeMap<DcId, SocketAddr>,
+    pub mesh: BTreeMap<HostId, SocketAddr>,
     /// Applications.
     pub applications: BTreeMap<AppId, ApplicationRoute>,
+    /// Removed hosts, whose gateways and applications are rejected.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub revoked: BTreeSet<HostId>,
+    /// External systems that serve requests.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub backends: Vec<BackendRoute>,
     /// The DNS zone, if configured.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dns: Option<DnsTable>,
@@ -35,8 +41,8 @@ pub struct UnitRoute {
     pub application: AppId,
     /// Its epoch; sent along with every request.
     pub epoch: Epoch,
-    /// The unit's home data center.
-    pub home: DcId,
+    /// The host of the unit's primary.
+    pub home: HostId,
     /// Forward or hold.
     pub mode: Mode,
     /// Slots it owns.
@@ -58,12 +64,51 @@ pub enum Mode {
 pub struct ApplicationRoute {
     /// Routing rules; the first match wins.
     pub routes: Vec<RouteRule>,
-    /// Its instances by data center.
+    /// Its instances by host.
     #[schema(value_type = BTreeMap<String, Vec<String>>)]
-    pub instances: BTreeMap<DcId, Vec<SocketAddr>>,
+    pub instances: BTreeMap<HostId, Vec<SocketAddr>>,
+}
+
+/// How to route to one external system.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BackendRoute {
+    /// Its HTTP address.
+    #[schema(value_type = String)]
+    pub address: SocketAddr,
+    /// The path prefixes that it serves.
+    pub prefixes: Vec<String>,
+}
+
+/// The difference between two tables that have the same units, hosts and applications.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RoutingPatch {
+    /// Version of the older table.
+    pub base: Revision,
+    /// Version of the newer table.
+    pub version: Revision,
+    /// The changed routes, by index into [`RoutingTable::units`].
+    pub units: BTreeMap<usize, UnitRoute>,
 }
 
 impl RoutingTable {
+    /// The patch that turns this table into `next`; `None` unless only the routes of units differ.
+    pub fn diff(&self, next: &Self) -> Option<RoutingPatch> {
+        let Self { version, units, mesh, applications, revoked, backends, dns } = next;
+        let has_same_shape = (units.len(), mesh, applications, revoked, backends, dns)
+            == (self.units.len(), &self.mesh, &self.applications, &self.revoked, &self.backends, &self.dns);
+        let changed = units.iter().enumerate().filter(|(index, unit)| self.units.get(*index) != Some(unit));
+        let units = changed.map(|(index, unit)| (index, unit.clone()));
+        has_same_shape.then(|| RoutingPatch { base: self.version, version: *version, units: units.collect() })
+    }
+
+    /// Applies a patch; `None` if it was made for another table.
+    pub fn patched(mut self, patch: RoutingPatch) -> Option<Self> {
+        for (index, unit) in patch.units {
+            *self.units.get_mut(index)? = unit;
+        }
+        (self.version == patch.base).then_some(Self { version: patch.version, ..self })
+    }
+
     /// The route of the unit that owns the slot.
     pub fn unit_of(&self, slot: Slot) -> Option<&UnitRoute> {
         self.units.iter().find(|unit| unit.slots.iter().any(|range| range.contains(slot)))

@@ -1,11 +1,21 @@
-//! Derives a unit's `FullyReplicated` condition from its claims.
+//! Which standbys may acknowledge a unit's commits, and the `FullyReplicated` condition that follows from its claims.
 
-use dujiang_api::unit::{Durability, Phase, SyncSet, UnitSpec, UnitStatus};
+use dujiang_api::unit::{Durability, FailureDomain, Phase, SyncSet, UnitSpec, UnitStatus};
 use dujiang_api::{Condition, ConditionStatus, DcId};
 use jiff::Timestamp;
 
 /// The condition that reports whether all standbys are in the sync set.
 pub const FULLY_REPLICATED: &str = "FullyReplicated";
+
+/// Whether the replica in `standby` is outside the failure domain of a primary in `home`, and may therefore be in its sync
+/// set. An unknown region counts as the same one.
+pub(crate) fn may_acknowledge(spec: &UnitSpec, status: &UnitStatus, home: &DcId, standby: &DcId) -> bool {
+    let region = |dc| status.placement.get(dc).map(|placement| &placement.region);
+    match spec.failure_domain {
+        FailureDomain::DataCenter => standby != home,
+        FailureDomain::Region => region(home).zip(region(standby)).is_some_and(|(own, other)| own != other),
+    }
+}
 
 /// Whether all standbys are in the sync set, so that losing one data center neither loses nor blocks commits,
 /// with the reason. Claims are written before PostgreSQL relaxes the set and after it tightens it, so the
@@ -21,14 +31,23 @@ pub fn durability(spec: &UnitSpec, status: &UnitStatus) -> (ConditionStatus, Str
         return (ConditionStatus::Unknown, "an election is in progress".to_owned());
     };
     let own = status.claims.iter().filter(|claim| claim.epoch == status.epoch);
+    let is_eligible = |dc: &DcId| may_acknowledge(spec, status, &status.home, dc);
+    if let Some(dc) = own.clone().flat_map(|claim| &claim.set.members).find(|dc| !is_eligible(dc)) {
+        return (ConditionStatus::False, format!("{dc} is in the sync set, but shares the primary's region"));
+    }
     let missing: Vec<&str> = spec
         .replicas
         .iter()
-        .filter(|dc| **dc != status.home && own.clone().any(|claim| !claim.set.members.contains(*dc)))
+        .filter(|dc| **dc != status.home && (is_eligible(dc) || !status.placement.contains_key(*dc)))
+        .filter(|dc| own.clone().any(|claim| !claim.set.members.contains(*dc)))
         .map(DcId::as_str)
         .collect();
     if missing.is_empty() && set.required_acks > 0 {
-        return (ConditionStatus::True, "all other replicas are in the sync set".to_owned());
+        let replicas = match spec.failure_domain {
+            FailureDomain::DataCenter => "all other replicas",
+            FailureDomain::Region => "all replicas in other regions",
+        };
+        return (ConditionStatus::True, format!("{replicas} are in the sync set"));
     }
     let effect = effect_of(set, status);
     (ConditionStatus::False, format!("not in the sync set: {}; {effect}", missing.join(", ")))

@@ -81,6 +81,10 @@ fn sync_set(view: &View, to: &DcId) -> Check {
         None => Err("no sync set is in force".to_owned()),
         Some(_) if status.claims.len() > 1 => Err("the sync set is being changed".to_owned()),
         Some(set) if set.required_acks == 0 => Ok("the unit replicates asynchronously".to_owned()),
+        Some(_) if !view.may_acknowledge(to) && *to != status.home => Ok(format!(
+            "in the region of {}, so a standby in another region acknowledges commits",
+            status.home
+        )),
         Some(set) if !set.members.contains(to) => Err(format!("not in the sync set of {}", status.home)),
         Some(set) if confirmed != Some(set) => {
             Err(format!("{} has not confirmed the recorded sync set", status.home))

@@ -30,6 +30,13 @@ pub struct Timing {
     pub join_lag_bytes_max: u64,
 }
 
+impl Timing {
+    /// How long after its last report a move still waits for a gateway, in milliseconds.
+    pub fn gateway_alive_ms(&self) -> u64 {
+        2 * self.fresh_ms
+    }
+}
+
 impl Default for Timing {
     fn default() -> Self {
         Self {

@@ -11,6 +11,7 @@ use jiff::Timestamp;
 
 use crate::Timing;
 use crate::damage::ends_record;
+use crate::durability::may_acknowledge;
 use crate::election::Detached;
 use crate::leadership::PreviousLeader;
 
@@ -141,7 +142,7 @@ pub struct View<'a> {
     pub unit: &'a Unit,
     /// Latest report of each replica's agent about this unit. A missing one is *unknown*.
     pub reports: &'a BTreeMap<DcId, Observation<ReplicaReport>>,
-    /// Latest report of each gateway.
+    /// Latest reports of the gateways, combined by data center.
     pub gateways: &'a BTreeMap<DcId, Observation<GatewayReport>>,
     /// The move that is waiting to start, if any.
     pub requested: Option<&'a Operation>,
@@ -165,6 +166,15 @@ impl View<'_> {
 
     pub(crate) fn others(&self) -> impl Iterator<Item = &DcId> {
         self.unit.spec.replicas.iter().filter(|dc| **dc != self.unit.status.home)
+    }
+
+    /// Whether the standby in `dc` may be in the sync set of the current home.
+    pub(crate) fn may_acknowledge(&self, dc: &DcId) -> bool {
+        may_acknowledge(&self.unit.spec, &self.unit.status, &self.unit.status.home, dc)
+    }
+
+    pub(crate) fn is_evicting(&self, dc: &DcId) -> bool {
+        self.unit.status.placement.get(dc).is_some_and(|placement| placement.evicting)
     }
 
     pub(crate) fn home_standbys(&self) -> Option<&BTreeMap<DcId, StandbyReport>> {

@@ -1,13 +1,15 @@
 //! The agent's startup, reconciliation loop and graceful shutdown.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::pin::pin;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::UnitId;
-use dujiang_api::platform::DataCenterSpec;
+use dujiang_api::host::HostSpec;
 use dujiang_api::unit::Unit;
-use dujiang_pki::{AllowedPeers, PlatformSecret, Role};
+use dujiang_pki::{AllowedPeers, Keyring, Role};
 use dujiang_postgres::{Installation, ListenMode, Settings, Tuning};
 use dujiang_service::lock;
 use dujiang_unit::Timing;
@@ -19,28 +21,31 @@ use tokio::time::timeout;
 use crate::cache::{self, ResourceCache};
 use crate::error::AgentError;
 use crate::instances::Instances;
+use crate::keyring::KeyringFile;
 use crate::member::Member;
 use crate::options::{Options, mtls_client};
 use crate::reporter::Reporter;
 use crate::shared::Shared;
 use crate::task::{self, TaskContext};
-use crate::{cache_file, jwks, server};
+use crate::{cache_file, faults, jwks, server};
 
-/// Time for all replicas to stop when the data center shuts down.
+/// Time for all replicas to stop when the host shuts down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// Runs the agent until `shutdown`, then gracefully stops all processes of the data center.
+/// Runs the agent until `shutdown` or the removal of its host, then gracefully stops all processes of the host.
 ///
 /// If the agent is killed instead, they keep running and the next agent adopts them.
 pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result<(), AgentError> {
-    let path = options.data.join("secret");
-    let secret = PlatformSecret::read(&path).map_err(|source| AgentError::Secret(path, source))?;
     options.create_dirs()?;
-    let installation = Installation::find()?;
+    let (installation, keyring) = (Installation::find()?, KeyringFile::load(&options));
     let local_peers =
         AllowedPeers::roles(&[Role::Gateway, Role::Telemetry, Role::Application]).within(&options.dc);
     let probe_client = mtls_client(&options.identity, local_peers)?;
-    let mut shared = Shared::new(options.clone())?;
+    let (mut shared, mut shutdown) = (Shared::new(options.clone())?, pin!(shutdown));
+    tokio::select! {
+        () = faults::complete_power_failure(&options, &shared.control) => {}
+        () = &mut shutdown => return Ok(()),
+    }
     let member =
         Member::start(&options, Some(mtls_client(&options.identity, AllowedPeers::roles(&[Role::Control]))?));
 
@@ -49,8 +54,8 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
     let (renewed, renewals) = watch::channel(0);
     let (key_cache, keys) = watch::channel(jwks::JwksCache::load(&jwks::cache_file(&options)));
     let mut background = JoinSet::new();
-    background.spawn(cache::sync(shared.control.clone(), cache));
-    background.spawn(cache_file::persist(cache_path, options.dc.clone(), resources.clone()));
+    background.spawn(cache::sync(shared.control.clone(), options.host.clone(), cache));
+    background.spawn(cache_file::persist(cache_path, options.host.clone(), resources.clone()));
     background.spawn(Arc::clone(&shared.certificates).run(resources.clone(), renewed));
     background.spawn(jwks::refresh(options.clone(), shared.control.clone(), resources.clone(), key_cache));
     match installation.version().await {
@@ -65,8 +70,17 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
     let context =
         TaskContext { timing: Timing::default(), resources: resources.clone(), report_now, stopping };
     let (instances, tasks) = (Instances::new(options, probe_client, keys), BTreeMap::new());
-    let mut agent =
-        Agent { shared, resources, renewals, context, secret, installation, instances, tasks, serving: None };
+    let mut agent = Agent {
+        shared,
+        resources,
+        renewals,
+        context,
+        keyring,
+        installation,
+        instances,
+        tasks,
+        serving: None,
+    };
     tokio::select! {
         () = agent.run() => {}
         () = shutdown => {}
@@ -97,7 +111,7 @@ struct Agent {
     resources: watch::Receiver<ResourceCache>,
     renewals: watch::Receiver<u64>,
     context: TaskContext,
-    secret: PlatformSecret,
+    keyring: KeyringFile,
     installation: Installation,
     instances: Instances,
     tasks: BTreeMap<UnitId, JoinHandle<()>>,
@@ -109,10 +123,15 @@ impl Agent {
         let interval = Duration::from_millis(self.context.timing.renew_ms);
         loop {
             let resources = self.resources.borrow_and_update().clone();
-            if let Some(dc) = resources.data_centers.get(&self.shared.options.dc) {
-                self.serve(&dc.spec);
-                self.reconcile_tasks(&dc.spec, &resources);
-                self.instances.apply(&resources).await;
+            let name = self.shared.options.host.clone();
+            if let Some(host) = resources.hosts.get(&name) {
+                self.serve(&host.spec);
+                let units = resources.units_on(&name).map(|(unit, _)| unit).collect();
+                self.keyring.ensure(&self.shared.control, &units).await;
+                self.reconcile_tasks(&resources);
+                self.instances.apply(&resources, self.keyring.get()).await;
+            } else if resources.removed_hosts.contains(name.as_str()) {
+                return tracing::warn!(host = %name, "this host was removed from the platform");
             }
             self.shared.set_instances(self.instances.report());
             tokio::select! {
@@ -126,14 +145,14 @@ impl Agent {
         }
     }
 
-    fn serve(&mut self, dc: &DataCenterSpec) {
+    fn serve(&mut self, host: &HostSpec) {
         self.serving.get_or_insert_with(|| {
-            tokio::spawn(server::serve(self.shared.clone(), self.resources.clone(), dc.agent_address()))
+            tokio::spawn(server::serve(self.shared.clone(), self.resources.clone(), host.agent_address()))
         });
     }
 
     /// Spawns a task for each unit with a local replica, and removes finished tasks.
-    fn reconcile_tasks(&mut self, dc: &DataCenterSpec, resources: &ResourceCache) {
+    fn reconcile_tasks(&mut self, resources: &ResourceCache) {
         // Replicas cannot start or connect before the database certificate is issued.
         if !self.shared.options.role_identity_file(Role::Postgres).exists() {
             return;
@@ -145,30 +164,34 @@ impl Agent {
             }
             !task.is_finished()
         });
-        let local =
-            resources.units.iter().filter(|(_, unit)| unit.spec.replicas.contains(&self.shared.options.dc));
-        for (name, unit) in local {
-            if !self.tasks.contains_key(name) {
-                let (handle, task) = task::spawn(self.settings(dc, name, unit), self.context.clone());
+        let Options { host, dc, .. } = &self.shared.options;
+        for (name, unit) in resources.units_on(host) {
+            let keyring = self.keyring.get().filter(|keyring| keyring.covers(name));
+            if let (Some(keyring), Some((_, address))) = (keyring, resources.replica(name, dc))
+                && !self.tasks.contains_key(name)
+            {
+                let settings = self.settings(name, unit, address, keyring.clone());
+                let (handle, task) = task::spawn(settings, self.context.clone());
                 handles.insert(name.clone(), handle);
                 self.tasks.insert(name.clone(), task);
             }
         }
     }
 
-    fn settings(&self, dc: &DataCenterSpec, name: &UnitId, unit: &Unit) -> Settings {
+    fn settings(&self, name: &UnitId, unit: &Unit, address: SocketAddr, secret: Keyring) -> Settings {
         Settings {
             unit: name.clone(),
             dc: self.shared.options.dc.clone(),
             application: unit.spec.application.clone(),
-            address: dc.database_address(unit.spec.port),
+            member: task::member_name(&self.shared.options.host),
+            address,
             listen: ListenMode::Network,
             dir: self.shared.options.dir().join("units").join(name.as_str()),
             run: self.shared.options.dir().join("run"),
             log: self.shared.options.dir().join("log"),
             identity: self.shared.options.identity.clone(),
             database_identity: self.shared.options.role_identity_file(Role::Postgres),
-            secret: self.secret.clone(),
+            secret,
             installation: self.installation.clone(),
             guard: self.shared.options.program.clone(),
             env: self.shared.options.env(),
@@ -178,7 +201,7 @@ impl Agent {
 
     /// Stops the gateway and the applications before the databases that they use.
     async fn shut_down(&mut self, stop: &watch::Sender<bool>) {
-        tracing::info!("shutting the data center down");
+        tracing::info!("shutting the host down");
         for handle in self.shared.handles().values() {
             *handle.restart() = RestartState::ShuttingDown;
         }

@@ -1,12 +1,13 @@
-//! The agent's cache of data centers, applications and units, kept current by a watch.
+//! The agent's cache of data centers, hosts, applications and units, kept current by a watch.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use dujiang_api::host::{Host, HostSpec};
 use dujiang_api::platform::{Application, ApplicationSpec, DataCenter, DataCenterSpec};
 use dujiang_api::resource::{Deleted, ResourceList};
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_api::{AppId, DcId, Document, Kind, Object, UnitId};
+use dujiang_api::{AppId, DcId, Document, HostId, Kind, Object, UnitId};
 use dujiang_client::{Client, Error, Event};
 use serde_json::{from_value, json};
 use tokio::sync::watch;
@@ -16,15 +17,20 @@ use tokio::sync::watch;
 pub(crate) struct ResourceCache {
     /// True after the first snapshot. Until then the content comes from the cache file and may be stale or incomplete.
     pub(crate) synced: bool,
+    /// All units. The status is current only for those with a replica on this host.
     pub(crate) units: BTreeMap<UnitId, Arc<Unit>>,
     pub(crate) data_centers: BTreeMap<DcId, Arc<DataCenter>>,
     pub(crate) applications: BTreeMap<AppId, Arc<Application>>,
+    pub(crate) hosts: BTreeMap<HostId, Arc<Host>>,
+    /// Hosts whose deletion was seen. Absence alone can also mean that a host is not created yet.
+    pub(crate) removed_hosts: BTreeSet<String>,
 }
 
 impl ResourceCache {
     /// An unsynced cache with the given content.
     pub(crate) fn from_resources(
         data_centers: Vec<DataCenter>,
+        hosts: Vec<Host>,
         applications: Vec<Application>,
         units: Vec<Unit>,
     ) -> Self {
@@ -33,7 +39,26 @@ impl ResourceCache {
             units: by_name(units),
             data_centers: by_name(data_centers),
             applications: by_name(applications),
+            hosts: by_name(hosts),
+            removed_hosts: BTreeSet::new(),
         }
+    }
+
+    /// The unit, if it has a replica on `host`.
+    pub(crate) fn unit_on(&self, name: &UnitId, host: &HostId) -> Option<&Arc<Unit>> {
+        self.units.get(name).filter(|unit| unit.status.placement_on(host).is_some())
+    }
+
+    /// The units with a replica on `host`.
+    pub(crate) fn units_on(&self, host: &HostId) -> impl Iterator<Item = (&UnitId, &Arc<Unit>)> {
+        self.units.iter().filter(move |(_, unit)| unit.status.placement_on(host).is_some())
+    }
+
+    /// The host of a unit's replica in `dc`, and the address of that replica.
+    pub(crate) fn replica(&self, unit: &UnitId, dc: &DcId) -> Option<(&HostSpec, std::net::SocketAddr)> {
+        let placement = self.units.get(unit)?.status.placement.get(dc)?;
+        let host = &self.hosts.get(&placement.host)?.spec;
+        Some((host, host.socket(placement.port)))
     }
 
     /// Applies a watch event. An invalid event changes nothing.
@@ -52,6 +77,10 @@ impl ResourceCache {
                     UnitSpec::KIND => self.units.retain(|id, _| id.as_str() != name),
                     DataCenterSpec::KIND => self.data_centers.retain(|id, _| id.as_str() != name),
                     ApplicationSpec::KIND => self.applications.retain(|id, _| id.as_str() != name),
+                    HostSpec::KIND => {
+                        self.hosts.retain(|id, _| id.as_str() != name);
+                        self.removed_hosts.insert(name);
+                    }
                     _ => {}
                 }
             }
@@ -70,6 +99,7 @@ impl ResourceCache {
             ApplicationSpec::KIND => {
                 drop(self.applications.insert(from_value(name)?, Arc::new(item.typed()?)));
             }
+            HostSpec::KIND => drop(self.hosts.insert(from_value(name)?, Arc::new(item.typed()?))),
             // Skipping the item could make a unit look deleted, which stops its database.
             kind => return Err(Error::Stream(format!("unexpected kind {kind}"))),
         }
@@ -82,13 +112,13 @@ fn by_name<N: std::str::FromStr + Ord, K: Kind>(items: Vec<Object<K>>) -> BTreeM
 }
 
 /// Updates the cache from the control plane forever.
-pub(crate) async fn sync(control: Client, cache: watch::Sender<ResourceCache>) {
+pub(crate) async fn sync(control: Client, host: HostId, cache: watch::Sender<ResourceCache>) {
     let apply = |event: Event| {
         let mut result = Ok(());
         cache.send_modify(|cache| result = cache.apply(&event));
         std::future::ready(result)
     };
-    control.watch_forever("/v1/watch?kinds=units,datacenters,applications", apply).await;
+    control.watch_forever(&format!("/v1/agents/{host}/watch"), apply).await;
 }
 
 #[cfg(test)]

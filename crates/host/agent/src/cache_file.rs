@@ -8,7 +8,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dujiang_api::DcId;
+use dujiang_api::HostId;
+use dujiang_api::host::Host;
 use dujiang_api::platform::{Application, DataCenter};
 use dujiang_api::unit::Unit;
 use dujiang_service::files;
@@ -26,18 +27,19 @@ const WRITE_INTERVAL: Duration = Duration::from_millis(500);
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
 struct CacheFile {
     data_centers: Vec<DataCenter>,
+    hosts: Vec<Host>,
     applications: Vec<Application>,
     /// Units with a local replica.
     units: Vec<Unit>,
 }
 
 impl CacheFile {
-    fn of(resources: &ResourceCache, dc: &DcId) -> Self {
-        let local = resources.units.values().filter(|unit| unit.spec.replicas.contains(dc));
+    fn of(resources: &ResourceCache, host: &HostId) -> Self {
         Self {
             data_centers: resources.data_centers.values().map(|item| item.as_ref().clone()).collect(),
             applications: resources.applications.values().map(|item| item.as_ref().clone()).collect(),
-            units: local.map(|item| item.as_ref().clone()).collect(),
+            hosts: resources.hosts.values().map(|item| item.as_ref().clone()).collect(),
+            units: resources.units_on(host).map(|(_, item)| item.as_ref().clone()).collect(),
         }
     }
 }
@@ -51,15 +53,15 @@ pub(crate) fn load(path: &Path) -> ResourceCache {
             CacheFile::default()
         }
     };
-    ResourceCache::from_resources(file.data_centers, file.applications, file.units)
+    ResourceCache::from_resources(file.data_centers, file.hosts, file.applications, file.units)
 }
 
 /// Rewrites the file whenever the cache changes.
-pub(crate) async fn persist(path: PathBuf, dc: DcId, mut resources: watch::Receiver<ResourceCache>) {
+pub(crate) async fn persist(path: PathBuf, host: HostId, mut resources: watch::Receiver<ResourceCache>) {
     let mut written = CacheFile::default();
     while resources.changed().await.is_ok() {
         let current = resources.borrow_and_update().clone();
-        let file = CacheFile::of(&current, &dc);
+        let file = CacheFile::of(&current, &host);
         if current.synced && file != written {
             match write(path.clone(), file).await {
                 Ok(file) => written = file,
@@ -90,7 +92,7 @@ mod tests {
         let dc = data_center("a");
         let units =
             vec![unit("here", "app", "a", &["a", "b"], &[]), unit("remote", "app", "b", &["b", "c"], &[])];
-        ResourceCache { synced: true, ..ResourceCache::from_resources(vec![dc], vec![], units) }
+        ResourceCache { synced: true, ..ResourceCache::from_resources(vec![dc], vec![], vec![], units) }
     }
 
     #[tokio::test]
@@ -99,7 +101,7 @@ mod tests {
         let path = dir.path().join("resource-cache.json");
         assert_eq!(load(&path).units.len(), 0, "no file exists yet");
         let (sender, receiver) = watch::channel(ResourceCache::default());
-        let task = tokio::spawn(persist(path.clone(), DcId::new("a").unwrap(), receiver));
+        let task = tokio::spawn(persist(path.clone(), HostId::new("a").unwrap(), receiver));
         // An unsynced cache is never persisted.
         sender.send_replace(ResourceCache { synced: false, ..resources() });
         sender.send_replace(resources());

@@ -1,4 +1,4 @@
-//! Obtains and renews the certificates of the data center's processes.
+//! Obtains and renews the certificates of the host's processes.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -7,7 +7,7 @@ use std::time::{Duration, SystemTime};
 use dujiang_api::dns::DnsSpec;
 use dujiang_api::error::chain;
 use dujiang_api::protocol::{CertificateRequest, CertificatesReply, CertificatesRequest};
-use dujiang_api::{DcId, PlatformId};
+use dujiang_api::{DcId, HostId, PlatformId};
 use dujiang_client::{Client, Method};
 use dujiang_pki::{Bundle, Role, SigningRequest, SpiffeId};
 use dujiang_service::metrics::MetricFamily;
@@ -27,6 +27,7 @@ const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
 pub(crate) struct CertificateManager {
     dir: IdentityDir,
     dc: DcId,
+    host: HostId,
     platform: PlatformId,
     /// True if a member of the store runs here.
     member: bool,
@@ -38,6 +39,7 @@ impl CertificateManager {
         Self {
             dir: IdentityDir::of(&options.data, &options.dc),
             dc: options.dc.clone(),
+            host: options.host.clone(),
             platform: options.identity.name().platform().clone(),
             member: options.members.contains_key(&options.dc),
             control,
@@ -101,17 +103,19 @@ impl CertificateManager {
     }
 
     fn required(&self, resources: &ResourceCache) -> BTreeSet<SpiffeId> {
-        if !resources.data_centers.contains_key(&self.dc) {
+        if !resources.hosts.contains_key(&self.host) {
             return BTreeSet::new();
         }
-        let own = |role| SpiffeId::in_dc(&self.platform, &self.dc, role);
+        let own = |role| SpiffeId::in_dc(&self.platform, &self.dc, role).on(&self.host);
         let mut required =
             BTreeSet::from([Role::Agent, Role::Gateway, Role::Telemetry, Role::Postgres].map(own));
         if self.member {
             required.insert(own(Role::Store));
         }
         let local = resources.applications.iter().filter(|(_, app)| app.spec.data_centers.contains(&self.dc));
-        required.extend(local.map(|(app, _)| SpiffeId::application(&self.platform, &self.dc, app)));
+        required.extend(
+            local.map(|(app, _)| SpiffeId::application(&self.platform, &self.dc, app).on(&self.host)),
+        );
         required
     }
 
@@ -173,7 +177,7 @@ mod tests {
     use dujiang_pki::testing::TestCa;
 
     use super::*;
-    use crate::fixtures::{data_center, shared};
+    use crate::fixtures::{data_center, host, shared};
 
     #[test]
     fn metrics_cover_only_certificates_in_use() {
@@ -186,7 +190,8 @@ mod tests {
         for path in ["dc/a/gateway", "dc/a/application/old"] {
             ca.bundle(path).write(&certificates.dir.file(&ca.name(path))).unwrap();
         }
-        let resources = ResourceCache::from_resources(vec![data_center("a")], vec![], vec![]);
+        let resources =
+            ResourceCache::from_resources(vec![data_center("a")], vec![host("a")], vec![], vec![]);
         let families = certificates.metrics(&resources);
         let [expiry, due] = families.each_ref().map(|family| {
             let [(labels, seconds)] = family.series() else { panic!("{family:?}") };

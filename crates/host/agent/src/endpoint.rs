@@ -4,6 +4,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use dujiang_api::HostId;
 use dujiang_api::error::chain;
 use dujiang_api::protocol::{AgentReply, AgentReport};
 use dujiang_client::{Client, Error, Method};
@@ -48,8 +49,12 @@ impl Endpoint {
     }
 
     /// Sends a report and releases its slot.
-    pub(crate) async fn send_report(&self, report: &AgentReport) -> Result<AgentReply, String> {
-        let request = self.client.request(Method::POST, &format!("/v1/agents/{}/report", report.dc));
+    pub(crate) async fn send_report(
+        &self,
+        host: &HostId,
+        report: &AgentReport,
+    ) -> Result<AgentReply, String> {
+        let request = self.client.request(Method::POST, &format!("/v1/agents/{host}/report"));
         let result = request.timeout(REPORT_TIMEOUT).body(report).json().await;
         let others_pending = self.in_flight.fetch_sub(1, Ordering::AcqRel) > 1;
         match &result {

@@ -6,9 +6,6 @@ use std::path::PathBuf;
 /// A fatal startup error.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
-    /// The platform secret cannot be read.
-    #[error("cannot read the platform secret {}", .0.display())]
-    Secret(PathBuf, #[source] io::Error),
     /// A directory cannot be created.
     #[error("cannot create {}", .0.display())]
     Dir(PathBuf, #[source] io::Error),

@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use dujiang_api::host::Host;
 use dujiang_api::platform::DataCenter;
 use dujiang_api::unit::Unit;
 use dujiang_api::{DcId, Kind, Object};
@@ -29,7 +30,15 @@ pub(crate) fn data_center(name: &str) -> DataCenter {
 pub(crate) fn unit(name: &str, application: &str, home: &str, replicas: &[&str], slots: &[&str]) -> Unit {
     let spec = json!({"application": application, "home": home, "replicas": replicas, "slots": slots,
         "durability": "synchronous", "port": 5401});
-    resource(name, spec)
+    let mut unit: Unit = resource(name, spec);
+    let placement = |dc| serde_json::from_value(json!({"host": dc, "port": 5401, "region": "r"})).unwrap();
+    unit.status.placement = replicas.iter().map(|dc| (dc.parse().unwrap(), placement(dc))).collect();
+    unit
+}
+
+/// The host that is named after its data center.
+pub(crate) fn host(dc: &str) -> Host {
+    resource(dc, json!({"dc": dc, "address": "127.0.11.1"}))
 }
 
 /// The state of an agent without replicas.

@@ -7,7 +7,7 @@ use dujiang_api::health::ReplicaHealth;
 use dujiang_api::protocol::{PromiseReply, PromiseRequest};
 use dujiang_api::report::{DataState, ReplicaReport, ReplicaState};
 use dujiang_api::rpo::ReplicaStats;
-use dujiang_api::{DcId, Epoch, Revision, UnitId};
+use dujiang_api::{DcId, Epoch, HostId, Revision, UnitId};
 use dujiang_postgres::{Replica, Settings, State};
 use dujiang_service::clock::boottime_ms;
 use dujiang_service::lock;
@@ -29,6 +29,7 @@ const DRIFT_REPORTED: SignedDuration = SignedDuration::from_hours(1);
 #[derive(Debug)]
 pub(crate) struct ReplicaHandle {
     pub(crate) dc: DcId,
+    pub(crate) host: HostId,
     pub(crate) unit: UnitId,
     settings: Settings,
     timing: Timing,
@@ -81,6 +82,7 @@ impl ReplicaHandle {
         (
             Self {
                 dc,
+                host: HostId::from(&settings.member),
                 unit,
                 settings,
                 timing,
@@ -177,7 +179,7 @@ impl ReplicaHandle {
         // A unit from the cache file may be stale, so it is used only if the replica's last epoch is known.
         let min_epoch = observed.or(resources.synced.then_some(Epoch(0)));
         let unit = min_epoch.and_then(|min_epoch| {
-            resources.units.get(&self.unit).filter(|unit| unit.status.epoch >= min_epoch)
+            resources.unit_on(&self.unit, &self.host).filter(|unit| unit.status.epoch >= min_epoch)
         });
         lock(&self.promises).request(unit.map(AsRef::as_ref), request, &self.timing, boottime_ms())
     }
@@ -191,7 +193,7 @@ impl ReplicaHandle {
         if let Process::Primary { healthy, .. } = &mut local.process {
             *healthy = now_ms < observed.healthy_until_ms;
         }
-        let unit = resources.units.get(&self.unit).map(AsRef::as_ref);
+        let unit = resources.unit_on(&self.unit, &self.host).map(AsRef::as_ref);
         let view = AgentView { dc: &self.dc, unit, local: &local, lease: observed.lease, promises, now_ms };
         read(Some(view), &observed.reason)
     }

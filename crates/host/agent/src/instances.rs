@@ -1,14 +1,15 @@
-//! Runs the data center's gateway, telemetry collector and application instances.
+//! Runs the host's gateway, telemetry process and application instances.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use dujiang_api::host::HostSpec;
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
 use dujiang_api::report::InstanceReport;
 use dujiang_api::units_file::UnitsFile;
-use dujiang_pki::{Role, SpiffeId};
+use dujiang_pki::{Keyring, Role, SpiffeId};
 use dujiang_service::files;
 use dujiang_service::process::{Priority, ProcessSupervisor, Spec};
 use futures_util::future::join_all;
@@ -58,11 +59,12 @@ impl Instances {
     }
 
     /// Starts, replaces and stops processes to match the resources.
-    pub(crate) async fn apply(&mut self, resources: &ResourceCache) {
+    pub(crate) async fn apply(&mut self, resources: &ResourceCache, keyring: Option<&Keyring>) {
         let Some(dc) = resources.data_centers.get(&self.options.dc) else { return };
+        let Some(host) = resources.hosts.get(&self.options.host) else { return };
         let keys = self.keys.borrow().clone();
-        self.write_units(&dc.spec, resources, &keys);
-        let desired = self.desired(&dc.spec, resources, &keys);
+        self.write_units(&host.spec, &dc.spec, resources, &keys, keyring);
+        let desired = self.desired(&host.spec, &dc.spec, resources, &keys);
         let outdated: Vec<String> = self
             .running
             .iter()
@@ -109,6 +111,7 @@ impl Instances {
 
     fn desired(
         &self,
+        host: &HostSpec,
         dc: &DataCenterSpec,
         resources: &ResourceCache,
         keys: &JwksCache,
@@ -116,15 +119,15 @@ impl Instances {
         let platform = self.options.identity.name().platform();
         let identity = self.options.role_identity_file(Role::Gateway);
         let gateway = DesiredInstance {
-            spec: self.gateway(dc, &identity),
-            address: dc.gateway_address(),
+            spec: self.gateway(host, dc, &identity),
+            address: host.socket(dc.gateway.port),
             can_start: identity.exists(),
             missing_keys: None,
         };
         let identity = self.options.role_identity_file(Role::Telemetry);
         let telemetry = DesiredInstance {
-            spec: self.telemetry(dc, &identity),
-            address: dc.telemetry_address(),
+            spec: self.telemetry(host, &identity),
+            address: host.telemetry_address(),
             can_start: identity.exists(),
             missing_keys: None,
         };
@@ -135,11 +138,13 @@ impl Instances {
             }
             for number in 0..record.spec.instances {
                 let name = format!("{app}-{number}");
-                let address = dc.instance_address(&record.spec, number);
+                let address = host.instance_address(&record.spec, number);
                 let identity =
                     self.options.identity_file(&SpiffeId::application(platform, &self.options.dc, app));
                 let spec = self.instance(&name, &record.spec, address, &identity);
-                let can_start = identity.exists() && keys.trusted(platform, app, &record.spec).is_some();
+                let can_start = identity.exists()
+                    && self.options.keyring_file().exists()
+                    && keys.trusted(platform, app, &record.spec).is_some();
                 let missing_keys = keys.missing_keys(platform, &record.spec);
                 desired.insert(name, DesiredInstance { spec, address, can_start, missing_keys });
             }
@@ -147,33 +152,33 @@ impl Instances {
         desired
     }
 
-    /// The subcommand and the flags that gateway and collector share.
-    fn command(&self, command: &str) -> Vec<String> {
-        let mut args: Vec<String> = [command, "--dc", self.options.dc.as_str()].map(str::to_owned).into();
+    /// `words`, followed by the flags that gateway and collector share.
+    fn command(&self, words: [&str; 3]) -> Vec<String> {
+        let mut args: Vec<String> = words.map(str::to_owned).into();
         for url in &self.options.control {
             args.extend(["--control".to_owned(), url.clone()]);
         }
         args
     }
 
-    fn telemetry(&self, dc: &DataCenterSpec, identity: &Path) -> Spec {
-        let mut args = self.command("telemetry");
+    fn telemetry(&self, host: &HostSpec, identity: &Path) -> Spec {
+        let mut args = self.command(["telemetry", "--dc", self.options.dc.as_str()]);
         let rest = [
-            ("--listen", dc.telemetry_address().to_string()),
+            ("--listen", host.telemetry_address().to_string()),
             ("--identity", identity.display().to_string()),
         ];
         args.extend(rest.into_iter().flat_map(|(name, value)| [name.to_owned(), value]));
         args.extend(self.options.members.iter().map(|(dc, host)| format!("--member={dc}={host}")));
         let program = self.options.program.clone();
-        self.spec(TELEMETRY, program, args, BTreeMap::new(), dc.telemetry_address(), Priority::Telemetry)
+        self.spec(TELEMETRY, program, args, BTreeMap::new(), host.telemetry_address(), Priority::Telemetry)
     }
 
-    fn gateway(&self, dc: &DataCenterSpec, identity: &Path) -> Spec {
-        let admin = dc.gateway_admin_address();
-        let mut args = self.command("gateway");
+    fn gateway(&self, host: &HostSpec, dc: &DataCenterSpec, identity: &Path) -> Spec {
+        let admin = host.gateway_admin_address();
+        let mut args = self.command(["gateway", "--host", self.options.host.as_str()]);
         let rest = [
-            ("--listen", dc.gateway_address().to_string()),
-            ("--mesh", dc.mesh_address().to_string()),
+            ("--listen", host.socket(dc.gateway.port).to_string()),
+            ("--mesh", host.mesh_address().to_string()),
             ("--admin", admin.to_string()),
             ("--identity", identity.display().to_string()),
             ("--threads", dc.gateway.threads.to_string()),
@@ -194,7 +199,7 @@ impl Instances {
             "--units".to_owned(),
             self.options.dir().join("units.json").display().to_string(),
             "--secret".to_owned(),
-            self.options.data.join("secret").display().to_string(),
+            self.options.keyring_file().display().to_string(),
             "--identity".to_owned(),
             identity.display().to_string(),
         ];
@@ -218,12 +223,21 @@ impl Instances {
         Spec { env, ..spec }
     }
 
-    fn write_units(&mut self, dc: &DataCenterSpec, resources: &ResourceCache, keys: &JwksCache) {
+    fn write_units(
+        &mut self,
+        host: &HostSpec,
+        dc: &DataCenterSpec,
+        resources: &ResourceCache,
+        keys: &JwksCache,
+        keyring: Option<&Keyring>,
+    ) {
         let platform = self.options.identity.name().platform();
         let applications = resources.applications.iter();
         let issuers = applications
             .filter_map(|(name, app)| Some((name.to_string(), keys.trusted(platform, name, &app.spec)?)));
-        let file = units_file::build(&self.options.dc, dc, resources, issuers.collect());
+        let has_password = |unit: &_| keyring.is_some_and(|keyring| keyring.covers(unit));
+        let file =
+            units_file::build((&self.options.host, host), dc, resources, has_password, issuers.collect());
         if self.units.as_ref() == Some(&file) {
             return;
         }

@@ -1,14 +1,12 @@
-//! Joins a host to the platform: exchanges a join token for an agent certificate and the platform secret.
+//! Joins a host to the platform: exchanges a join token for an agent certificate.
 
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
-use dujiang_api::DcId;
 use dujiang_api::error::chain;
 use dujiang_api::protocol::{JoinReply, JoinRequest};
 use dujiang_client::{Client, Method};
 use dujiang_pki::{Bundle, JoinToken, Role, SigningRequest, SpiffeId};
-use dujiang_service::files;
 use tokio::time::{Instant, sleep};
 
 use crate::options::IdentityDir;
@@ -24,14 +22,6 @@ pub enum JoinError {
     /// The token or the issued certificate is invalid.
     #[error("invalid token or certificate")]
     Identity(#[from] dujiang_pki::Error),
-    /// The token is for another data center.
-    #[error("the token {token} is not for {expected}")]
-    WrongDataCenter {
-        /// The token's name.
-        token: SpiffeId,
-        /// The data center being joined.
-        expected: DcId,
-    },
     /// The token has expired.
     #[error("the token {0} has expired; create a new one with `dujiang token create`")]
     Expired(SpiffeId),
@@ -58,54 +48,35 @@ pub enum JoinError {
     /// The certificate and the token have different CAs.
     #[error("the certificate was not issued by the token's CA")]
     WrongCa,
-    /// The platform secret or the certificate directory cannot be written.
+    /// The certificate directory cannot be written.
     #[error("cannot write {}", .0.display())]
     Write(PathBuf, #[source] std::io::Error),
 }
 
-/// The path of the agent's certificate bundle within the data directory.
-pub fn identity_file(data: &Path, dc: &DcId, token: &JoinToken) -> PathBuf {
-    IdentityDir::of(data, dc).file(&SpiffeId::in_dc(token.name().platform(), dc, Role::Agent))
-}
-
-/// Generates a key, obtains the agent certificate of `dc`, and writes the bundle to `file` and the platform
-/// secret to `data`. Trusts only control servers signed by the token's CA.
-pub async fn join(
-    token: &JoinToken,
-    dc: &DcId,
-    control: &[String],
-    data: &Path,
-    file: &Path,
-) -> Result<(), JoinError> {
+/// Generates a key, obtains the agent certificate of the token's host, and writes the bundle to the data directory.
+/// Trusts only control servers signed by the token's CA.
+pub async fn join(token: &JoinToken, control: &[String], data: &Path) -> Result<JoinReply, JoinError> {
     let name = token.name();
-    if name.dc() != Some(dc) {
-        return Err(JoinError::WrongDataCenter { token: name.clone(), expected: dc.clone() });
-    }
     if token.not_after()? <= SystemTime::now() {
         return Err(JoinError::Expired(name.clone()));
     }
     let client = Client::new(control, &token.identity()?)?;
     let key = SigningRequest::new()?;
     let reply = send(&client, &JoinRequest { request: key.pem().to_owned() }).await?;
-    let response = reply.certificate;
+    let response = reply.certificate.clone();
     if response.ca_certificate != token.ca_certificate() {
         return Err(JoinError::WrongCa);
     }
     let bundle = Bundle::from_response(&key, response.certificate, response.ca_certificate)?;
-    let agent = SpiffeId::in_dc(name.platform(), dc, Role::Agent);
-    let issued = bundle.name()?;
-    if issued != agent {
-        return Err(JoinError::WrongIdentity(issued));
+    let agent = bundle.name()?;
+    if agent.role() != Role::Agent || agent.host() != name.host() {
+        return Err(JoinError::WrongIdentity(agent));
     }
-    let dir = |source| JoinError::Write(file.to_owned(), source);
-    files::create_private_dir(files::parent(file)).map_err(dir)?;
-    // The secret is written first, because a host with a certificate never joins again.
-    let secret = data.join("secret");
-    files::write_durably(&secret, reply.secret.0.as_bytes(), files::MODE_SECRET)
-        .map_err(|source| JoinError::Write(secret, source))?;
-    bundle.write(file)?;
+    let dir = IdentityDir::of(data, &reply.host.dc);
+    dir.create().map_err(|source| JoinError::Write(dir.file(&agent), source))?;
+    bundle.write(&dir.file(&agent))?;
     tracing::info!(token = %name, identity = %agent, "joined");
-    Ok(())
+    Ok(reply)
 }
 
 /// Retries until a server accepts or rejects the request, which is idempotent for one key.

@@ -1,4 +1,4 @@
-//! The host agent: watches the control plane, runs its data center's databases and processes, and reports their state.
+//! The host agent: watches the control plane, runs its host's databases and processes, and reports their state.
 //!
 //! [`run`] starts the agent, [`witness`] runs only an etcd member, and [`join()`] enrolls a new host.
 
@@ -9,6 +9,7 @@ mod cache_file;
 mod certificates;
 mod endpoint;
 mod error;
+mod faults;
 #[cfg(test)]
 mod fixtures;
 mod handle;
@@ -16,11 +17,14 @@ mod host_stats;
 mod instances;
 mod join;
 mod jwks;
+mod keyring;
+mod losses;
 mod member;
 mod metrics;
 mod options;
 mod preflight;
 mod preflight_runner;
+pub mod processes;
 mod reporter;
 mod server;
 mod shared;
@@ -29,6 +33,7 @@ mod units_file;
 
 pub use agent::{run, witness};
 pub use error::AgentError;
-pub use join::{JoinError, identity_file, join};
+pub use join::{JoinError, join};
+pub use losses::loss_manifests;
 pub use member::{ETCD, peer_url};
 pub use options::{IdentityDir, Options};

@@ -3,7 +3,8 @@
 use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use dujiang_api::platform::{DataCenterSpec, STORE_BYTES_MAX};
+use dujiang_api::host::HostSpec;
+use dujiang_api::platform::STORE_BYTES_MAX;
 use dujiang_pki::{AllowedPeers, EtcdFiles, Identity, Role};
 use dujiang_service::process::{Priority, ProcessSupervisor, Spec};
 use tokio::sync::oneshot;
@@ -31,11 +32,11 @@ const CERTIFICATE_POLL: Duration = Duration::from_millis(250);
 
 /// The peer URL of the etcd member on `host`.
 pub fn peer_url(host: IpAddr) -> String {
-    format!("https://{}", SocketAddr::new(host, DataCenterSpec::PORT_ETCD_PEER))
+    format!("https://{}", SocketAddr::new(host, HostSpec::PORT_ETCD_PEER))
 }
 
 fn client_url(host: IpAddr) -> String {
-    format!("https://{}", SocketAddr::new(host, DataCenterSpec::PORT_ETCD))
+    format!("https://{}", SocketAddr::new(host, HostSpec::PORT_ETCD))
 }
 
 /// The supervised etcd member and control server.
@@ -115,8 +116,13 @@ impl Processes {
 
     fn etcd(&self, files: &EtcdFiles) -> Spec {
         let own_client = client_url(self.host);
-        let cluster: Vec<String> =
-            self.options.members.iter().map(|(dc, host)| format!("{dc}={}", peer_url(*host))).collect();
+        let initial = self.options.initial_members.as_ref();
+        let state = if initial.is_some_and(|members| members.len() > 1) { "existing" } else { "new" };
+        let cluster: Vec<String> = initial
+            .unwrap_or(&self.options.members)
+            .iter()
+            .map(|(dc, host)| format!("{dc}={}", peer_url(*host)))
+            .collect();
         let args = [
             ("--name", self.options.dc.to_string()),
             ("--data-dir", self.options.dir().join("etcd").display().to_string()),
@@ -125,6 +131,7 @@ impl Processes {
             ("--listen-peer-urls", peer_url(self.host)),
             ("--initial-advertise-peer-urls", peer_url(self.host)),
             ("--initial-cluster", cluster.join(",")),
+            ("--initial-cluster-state", state.to_owned()),
             ("--initial-cluster-token", "dujiang".to_owned()),
             ("--heartbeat-interval", HEARTBEAT_MS.to_string()),
             ("--election-timeout", ELECTION_MS.to_string()),
@@ -141,7 +148,7 @@ impl Processes {
     }
 
     fn control(&self) -> Spec {
-        let listen = SocketAddr::new(self.host, DataCenterSpec::PORT_CONTROL);
+        let listen = SocketAddr::new(self.host, HostSpec::PORT_CONTROL);
         // Only the local member: a server that has lost it would merely delay the others.
         let store = format!("etcd:{}", client_url(self.host));
         let mut args = vec![
@@ -156,7 +163,7 @@ impl Processes {
             store,
         ];
         let certificate = self.options.console_certificate.as_ref();
-        let console = DataCenterSpec::console_address_for(self.host, certificate.is_some());
+        let console = HostSpec::console_address(self.host, certificate.is_some());
         args.extend(console.map(|address| format!("--console={address}")));
         args.extend(certificate.map(|file| format!("--console-certificate={}", file.display())));
         let ready = format!("https://{listen}/readyz");

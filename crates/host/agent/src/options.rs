@@ -6,12 +6,13 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dujiang_api::DcId;
+use dujiang_api::{DcId, HostId};
 use dujiang_pki::{AllowedPeers, Identity, Role, SpiffeId, http_client};
 use dujiang_service::files;
 use dujiang_service::process::{Priority, Spec};
 
 use crate::error::AgentError;
+use crate::processes::{ENV_DATA, ENV_DC};
 
 /// Allows for one SYN retransmission, which takes a second, and the TLS handshake.
 const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
@@ -21,10 +22,14 @@ const CONNECT_TIMEOUT: Duration = Duration::from_millis(1_500);
 pub struct Options {
     /// The local data center.
     pub dc: DcId,
+    /// The local host, as named in the identity.
+    pub host: HostId,
     /// Base URLs of the control servers, nearest first. All receive reports; one at a time is watched.
     pub control: Vec<String>,
     /// The address of each member of a replicated control plane. The agent runs the local one, if there is one.
     pub members: BTreeMap<DcId, IpAddr>,
+    /// The members with which a new etcd member starts, if it joins a running cluster or founds one alone.
+    pub initial_members: Option<BTreeMap<DcId, IpAddr>>,
     /// The console's TLS certificate, for the local control server.
     pub console_certificate: Option<PathBuf>,
     /// The platform's data directory.
@@ -39,7 +44,18 @@ impl Options {
     /// Options without control plane members, with the current executable as `dujiang`.
     pub fn new(dc: DcId, control: Vec<String>, data: PathBuf, identity: Identity) -> io::Result<Self> {
         let program = std::env::current_exe()?;
-        Ok(Self { dc, control, members: BTreeMap::new(), console_certificate: None, data, identity, program })
+        let host = identity.name().host().cloned().unwrap_or_else(|| HostId::from(&dc));
+        Ok(Self {
+            dc,
+            host,
+            control,
+            members: BTreeMap::new(),
+            initial_members: None,
+            console_certificate: None,
+            data,
+            identity,
+            program,
+        })
     }
 
     /// The data center's directory.
@@ -63,11 +79,16 @@ impl Options {
         self.identity_file(&SpiffeId::in_dc(self.identity.name().platform(), &self.dc, role))
     }
 
+    /// The file with the host's database passwords.
+    pub(crate) fn keyring_file(&self) -> PathBuf {
+        self.dir().join("keyring.json")
+    }
+
     /// Variables of every child process, by which drills find a data center's processes.
     pub(crate) fn env(&self) -> BTreeMap<String, String> {
         BTreeMap::from([
-            ("DUJIANG_DATA".to_owned(), self.data.display().to_string()),
-            ("DUJIANG_DC".to_owned(), self.dc.to_string()),
+            (ENV_DATA.to_owned(), self.data.display().to_string()),
+            (ENV_DC.to_owned(), self.dc.to_string()),
         ])
     }
 

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use dujiang_api::UnitId;
-use dujiang_api::platform::DataCenterSpec;
+use dujiang_api::host::HostSpec;
 use dujiang_api::readiness::{CertificateStatus, Findings, PreflightCheck, TestPromotion};
 use dujiang_api::unit::Unit;
 use dujiang_pki::{AllowedPeers, Connector, Error, Peer, Role};
@@ -53,13 +53,13 @@ async fn run_check(
     let (spec, unit) = {
         let resources = resources.borrow();
         (
-            resources.data_centers.get(dc).map(|dc| dc.spec.clone()),
+            resources.replica(&request.unit, dc).map(|(host, address)| (host.clone(), address)),
             resources.units.get(&request.unit).cloned(),
         )
     };
     shared.preflight.set_step("checking certificates");
     let certificates = match (&spec, &unit) {
-        (Some(spec), Some(unit)) => check_certificates(shared, spec, unit).await,
+        (Some((host, database)), Some(unit)) => check_certificates(shared, host, *database, unit).await,
         _ => Vec::new(),
     };
     let test_promotion = match (request.test_promotion, shared.handles().get(&request.unit)) {
@@ -73,7 +73,12 @@ async fn run_check(
 }
 
 /// Probes the certificate of each local process that a failover of the unit needs.
-async fn check_certificates(shared: &Shared, spec: &DataCenterSpec, unit: &Unit) -> Vec<CertificateStatus> {
+async fn check_certificates(
+    shared: &Shared,
+    spec: &HostSpec,
+    database: SocketAddr,
+    unit: &Unit,
+) -> Vec<CertificateStatus> {
     let own = &shared.options.identity;
     let local = |role| AllowedPeers::roles(&[role]).within(&shared.options.dc);
     let connector = |role| Connector::new(own, local(role));
@@ -84,7 +89,7 @@ async fn check_certificates(shared: &Shared, spec: &DataCenterSpec, unit: &Unit)
         check_certificate(
             "database",
             Connector::to_database(own, &shared.options.dc),
-            spec.database_address(unit.spec.port),
+            database,
             Protocol::Postgres,
         )
         .await,

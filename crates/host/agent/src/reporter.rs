@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use dujiang_api::error::chain;
 use dujiang_api::protocol::{AgentReply, AgentReport, PromiseReply, PromiseRequest};
-use dujiang_api::{DcId, Epoch, UnitId};
+use dujiang_api::{DcId, Epoch, HostId, UnitId};
 use dujiang_service::clock::boottime_ms;
 use dujiang_unit::lease::HeldLease;
 use futures_util::future::join_all;
@@ -107,7 +107,14 @@ impl Reporter {
         for server in &self.shared.servers {
             server.check_stalled(Instant::now());
             if server.try_reserve() {
-                tokio::spawn(send_report(server.clone(), report.clone(), sent_ms, self.responses.0.clone()));
+                let host = self.shared.options.host.clone();
+                tokio::spawn(send_report(
+                    server.clone(),
+                    host,
+                    report.clone(),
+                    sent_ms,
+                    self.responses.0.clone(),
+                ));
             } else {
                 self.skipped = true;
             }
@@ -121,7 +128,13 @@ impl Reporter {
         let sends = shared.servers.iter().map(|server| {
             // The final report ignores the in-flight limit.
             let _ = server.try_reserve();
-            send_report(server.clone(), report.clone(), sent_ms, responses.clone())
+            send_report(
+                server.clone(),
+                shared.options.host.clone(),
+                report.clone(),
+                sent_ms,
+                responses.clone(),
+            )
         });
         join_all(sends).await;
     }
@@ -221,9 +234,7 @@ impl Reporter {
 
     /// True once every local replica was observed. Omitting a running primary would report it as absent.
     fn is_complete(&self, resources: &ResourceCache, handles: &BTreeMap<UnitId, Arc<ReplicaHandle>>) -> bool {
-        let dc = &self.shared.options.dc;
-        let mut local =
-            resources.units.iter().filter(|(_, unit)| unit.spec.replicas.contains(dc)).map(|(name, _)| name);
+        let mut local = resources.units_on(&self.shared.options.host).map(|(name, _)| name);
         resources.synced && local.all(|name| handles.get(name).is_some_and(|handle| handle.is_observed()))
     }
 }
@@ -231,11 +242,12 @@ impl Reporter {
 /// Sends a report to one server and queues the response.
 async fn send_report(
     server: Arc<Endpoint>,
+    host: HostId,
     report: Arc<AgentReport>,
     sent_ms: u64,
     responses: mpsc::Sender<ReportResponse>,
 ) {
-    let result = server.send_report(&report).await;
+    let result = server.send_report(&host, &report).await;
     // Fails only after the reporter has stopped.
     let _ = responses.send(ReportResponse { server, sent_ms, result }).await;
 }
@@ -279,9 +291,9 @@ async fn request_promise(
     ttl_ms: u64,
     resources: &ResourceCache,
 ) -> Result<(), String> {
-    let spec =
-        &resources.data_centers.get(peer).ok_or_else(|| format!("data center {peer} was not found"))?.spec;
-    let url = format!("https://{}/v1/promises", spec.agent_address());
+    let (host, _) =
+        resources.replica(unit, peer).ok_or_else(|| format!("the replica in {peer} has no host"))?;
+    let url = format!("https://{}/v1/promises", host.agent_address());
     let request = PromiseRequest { unit: unit.clone(), epoch, dc: shared.options.dc.clone(), ttl_ms };
     let response = shared.promises.post(url).timeout(PROMISE_TIMEOUT).json(&request).send().await;
     let response = response.and_then(reqwest::Response::error_for_status);

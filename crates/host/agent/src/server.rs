@@ -1,26 +1,31 @@
-//! The agent's HTTPS endpoints: promises for peer agents, health and metrics.
+//! The agent's HTTPS endpoints: promises for peer agents, faults and loss records for control servers, health and metrics.
 
 use std::future::pending;
+use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{DefaultBodyLimit, Extension, FromRequest, Request, State};
+use axum::extract::{DefaultBodyLimit, Extension, FromRequest, Path, Request, State};
 use axum::http::{StatusCode, header};
+use axum::middleware::{Next, from_fn};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use dujiang_api::drill::HostFault;
 use dujiang_api::protocol::PromiseRequest;
-use dujiang_api::{Code, Problem};
+use dujiang_api::{Code, Problem, UnitId};
 use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
 use dujiang_service::http::{Limits, Server, problem_response};
 use dujiang_service::metrics;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 use tokio::time::{sleep, timeout};
 
 use crate::cache::ResourceCache;
 use crate::shared::Shared;
+use crate::{faults, losses};
 
 /// A promise request has less than 200 bytes.
 const BODY_BYTES_MAX: usize = 4096;
@@ -70,10 +75,16 @@ pub(crate) async fn serve(
 }
 
 fn router(app: App) -> Router {
+    let control_routes = Router::new()
+        .route("/v1/faults", post(inject_fault))
+        .route("/v1/responses", get(response_journal))
+        .route("/v1/units/{unit}/losses", get(loss_manifests))
+        .route_layer(from_fn(require_control));
     Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/metrics", get(metrics))
         .route("/v1/promises", post(promise))
+        .merge(control_routes)
         .fallback(|| async {
             problem_response(&Problem::new(
                 Code::RouteUnknown,
@@ -83,6 +94,34 @@ fn router(app: App) -> Router {
         .method_not_allowed_fallback(|| async { problem_response(&Problem::new(Code::MethodNotAllowed, "")) })
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(app)
+}
+
+async fn require_control(Extension(peer): Extension<Peer>, request: Request, next: Next) -> Response {
+    if peer.name.role() == Role::Control {
+        return next.run(request).await;
+    }
+    problem_response(&Problem::new(Code::Forbidden, format!("{} is not a control server", peer.name)))
+}
+
+fn respond(result: io::Result<impl IntoResponse>) -> Response {
+    result.map_or_else(
+        |error| problem_response(&Problem::new(Code::Internal, error.to_string())),
+        IntoResponse::into_response,
+    )
+}
+
+async fn inject_fault(State(app): State<App>, Json(fault): Json<HostFault>) -> Response {
+    let result = spawn_blocking(move || faults::inject(&app.shared.options, fault)).await;
+    respond(result.map_err(io::Error::from).flatten())
+}
+
+async fn loss_manifests(State(app): State<App>, Path(unit): Path<UnitId>) -> Response {
+    let result = spawn_blocking(move || losses::loss_manifests(&app.shared.options.dir(), &unit)).await;
+    respond(result.map_err(io::Error::from).flatten().map(Json))
+}
+
+async fn response_journal(State(app): State<App>) -> Response {
+    respond(losses::response_journal(&app.shared.options.dir()).await)
 }
 
 async fn promise(State(app): State<App>, Extension(peer): Extension<Peer>, request: Request) -> Response {
@@ -112,6 +151,9 @@ async fn promise(State(app): State<App>, Extension(peer): Extension<Peer>, reque
         ));
     }
     let resources = app.resources.borrow().clone();
+    if resources.synced && peer.name.host().is_none_or(|host| !resources.hosts.contains_key(host)) {
+        return problem_response(&Problem::new(Code::Forbidden, format!("{} belongs to no host", peer.name)));
+    }
     match app.shared.handles().get(&promise.unit) {
         Some(handle) => Json(handle.promise(&resources, &promise)).into_response(),
         None => problem_response(&Problem::new(
@@ -128,9 +170,9 @@ async fn metrics(State(app): State<App>) -> Response {
     let mut families = app.shared.metrics.collect(&handles, &resources);
     // Files are read on blocking threads, so that a stalled disk cannot delay promises.
     let certificates = Arc::clone(&app.shared.certificates);
-    let certificate_metrics = tokio::task::spawn_blocking(move || certificates.metrics(&resources));
+    let certificate_metrics = spawn_blocking(move || certificates.metrics(&resources));
     let jwks_file = super::jwks::cache_file(&app.shared.options);
-    let jwks_metric = tokio::task::spawn_blocking(move || super::jwks::JwksCache::load(&jwks_file).metric());
+    let jwks_metric = spawn_blocking(move || super::jwks::JwksCache::load(&jwks_file).metric());
     let replicas: Vec<_> = handles.values().filter_map(|handle| handle.replica()).collect();
     let replicas: Vec<_> = replicas.iter().map(AsRef::as_ref).collect();
     families.extend(dujiang_postgres::collect_metrics(&replicas).await);

@@ -1,24 +1,29 @@
-//! Builds the data center's `units.json` from the resource cache.
+//! Builds the host's `units.json` from the resource cache.
 
 use std::collections::BTreeMap;
 
-use dujiang_api::DcId;
+use dujiang_api::host::HostSpec;
 use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::units_file::{LocalUnit, RemoteUnit, TrustedIssuer, UnitsFile};
 
+use dujiang_api::unit::Placement;
+use dujiang_api::{HostId, UnitId};
+
 use crate::cache::ResourceCache;
 
+/// A replica counts as local once `has_password` is true for its unit.
 pub(crate) fn build(
-    local: &DcId,
+    (local, host): (&HostId, &HostSpec),
     dc: &DataCenterSpec,
     resources: &ResourceCache,
+    has_password: impl Fn(&UnitId) -> bool,
     issuers: BTreeMap<String, TrustedIssuer>,
 ) -> UnitsFile {
     let (mut units, mut remote_units) = (Vec::new(), Vec::new());
     for (name, unit) in &resources.units {
         let application = unit.spec.application.to_string();
-        if unit.spec.replicas.contains(local) {
-            let address = dc.database_address(unit.spec.port);
+        if let Some(Placement { port, .. }) = unit.status.placement_on(local).filter(|_| has_password(name)) {
+            let address = host.socket(*port);
             units.push(LocalUnit {
                 unit: name.clone(),
                 host: address.ip().to_string(),
@@ -27,14 +32,21 @@ pub(crate) fn build(
                 role: application.clone(),
                 application,
                 slots: unit.spec.slots.clone(),
-                home: unit.status.home == *local,
+                home: unit.status.home == host.dc,
             });
         } else if let Some(slot) = unit.spec.slots.iter().map(|range| range.first).min() {
             remote_units.push(RemoteUnit { unit: name.clone(), application, slot });
         }
     }
-    let mesh = format!("https://{}", dc.mesh_address());
-    UnitsFile { dc: local.clone(), gateway: dc.gateway_url(), mesh, units, remote_units, issuers }
+    let mesh = format!("https://{}", host.mesh_address());
+    UnitsFile {
+        dc: host.dc.clone(),
+        gateway: host.gateway_url(&dc.gateway),
+        mesh,
+        units,
+        remote_units,
+        issuers,
+    }
 }
 
 #[cfg(test)]
@@ -42,7 +54,7 @@ mod tests {
     use serde_json::{Value, json};
 
     use super::*;
-    use crate::fixtures::{data_center, unit};
+    use crate::fixtures::{data_center, host, unit};
 
     #[test]
     fn lists_local_and_remote_units() {
@@ -54,8 +66,9 @@ mod tests {
             unit("unit-4", "lists", "c", &["b", "c"], &["0-16383"]),
             unit("unit-5", "shop", "c", &["b", "c"], &[]),
         ];
-        let resources = ResourceCache::from_resources(Vec::new(), Vec::new(), units);
-        let file = build(&DcId::new("a").unwrap(), &dc.spec, &resources, BTreeMap::new());
+        let resources = ResourceCache::from_resources(Vec::new(), Vec::new(), Vec::new(), units);
+        let file =
+            build((&"a".parse().unwrap(), &host("a").spec), &dc.spec, &resources, |_| true, BTreeMap::new());
         let file: Value = serde_json::to_value(&file).unwrap();
         let local = [("unit-1", "0-99", true), ("unit-2", "100-199", false)].map(|(name, slots, home)| {
             json!({"unit": name, "application": "shop", "host": "127.0.11.1", "port": 5401,

@@ -1,6 +1,6 @@
 //! At-least-once export of log lines to an external HTTP endpoint.
 
-use dujiang_api::DcId;
+use dujiang_api::HostId;
 use reqwest::StatusCode;
 use serde_json::Value;
 
@@ -22,7 +22,7 @@ pub(crate) struct Exporter {
 
 impl Exporter {
     /// Exports local lines until cancelled, resuming from the stored offset.
-    pub(crate) async fn run(&self, from: DcId) {
+    pub(crate) async fn run(&self, from: HostId) {
         let offset = self.logs.position(self.name).and_then(|text| text.parse().ok()).unwrap_or(0);
         self.logs.deliver(from, offset, self).await;
     }

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::DcId;
+use dujiang_api::HostId;
 use serde_json::{Value, json};
 
 use crate::exporter::Exporter;
@@ -11,7 +11,7 @@ use crate::store::Logs;
 
 impl Logs {
     /// Exports local lines to Loki at `url` until cancelled, resuming from the stored offset.
-    pub async fn send_to_loki(&self, from: DcId, url: &str, client: reqwest::Client) {
+    pub async fn send_to_loki(&self, from: HostId, url: &str, client: reqwest::Client) {
         let url = format!("{}/loki/api/v1/push", url.trim_end_matches('/'));
         let body = |lines: &[Line]| Some(push(lines));
         Exporter { name: "loki", url, client, logs: self.clone(), body }.run(from).await;

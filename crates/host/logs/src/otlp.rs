@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use data_encoding::HEXLOWER_PERMISSIVE;
-use dujiang_api::DcId;
+use dujiang_api::HostId;
 use opentelemetry_proto::tonic::collector::trace::v1::ExportTraceServiceRequest;
 use opentelemetry_proto::tonic::common::v1::any_value::Value::{self, IntValue, StringValue};
 use opentelemetry_proto::tonic::common::v1::{AnyValue, InstrumentationScope, KeyValue};
@@ -19,7 +19,7 @@ use crate::store::Logs;
 
 impl Logs {
     /// Exports local spans to the OTLP receiver at `url` until cancelled, resuming from the stored offset.
-    pub async fn send_to_otlp(&self, from: DcId, url: &str, client: reqwest::Client) {
+    pub async fn send_to_otlp(&self, from: HostId, url: &str, client: reqwest::Client) {
         let url = format!("{}/v1/traces", url.trim_end_matches('/'));
         Exporter { name: "otlp", url, client, logs: self.clone(), body: export }.run(from).await;
     }

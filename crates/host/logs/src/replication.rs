@@ -1,4 +1,4 @@
-//! Exactly-once log replication between data centers.
+//! Exactly-once log replication from each host to the collectors.
 //!
 //! The store doubles as the send queue. Block IDs increase monotonically and the receiver acknowledges its
 //! offset per sender, so replication catches up after any outage within the retention period.
@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use dujiang_api::DcId;
+use dujiang_api::HostId;
 use dujiang_api::error::chain;
 use serde::{Deserialize, Serialize};
 use tokio::sync::broadcast::error::RecvError;
@@ -28,8 +28,8 @@ const BACKOFF_MAX: Duration = Duration::from_secs(15);
 /// A batch of replicated lines.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
 pub struct LogBatch {
-    /// The sending data center.
-    pub from: DcId,
+    /// The sending host.
+    pub from: HostId,
     /// The offset that this batch follows. The receiver ignores the batch if its own offset differs.
     pub after: i64,
     /// The offset after this batch.
@@ -53,7 +53,7 @@ pub(crate) trait Receiver: Send + Sync {
     fn name(&self) -> &str;
 }
 
-/// The telemetry collector of another data center.
+/// A telemetry collector on another host.
 struct PeerCollector {
     url: String,
     client: reqwest::Client,
@@ -72,14 +72,14 @@ impl Receiver for PeerCollector {
 
 impl Logs {
     /// Replicates local lines to the collector at `url` until cancelled.
-    pub async fn send_to(&self, from: DcId, url: &str, client: reqwest::Client) {
+    pub async fn send_to(&self, from: HostId, url: &str, client: reqwest::Client) {
         let url = format!("{}/v1/logs", url.trim_end_matches('/'));
         // The response to the first, empty batch supplies the real offset.
         self.deliver(from, 0, &PeerCollector { url, client }).await;
     }
 
     /// Sends batches sequentially, starting with an empty one.
-    pub(crate) async fn deliver(&self, from: DcId, mut after: i64, receiver: &impl Receiver) {
+    pub(crate) async fn deliver(&self, from: HostId, mut after: i64, receiver: &impl Receiver) {
         let mut batch = Some(LogBatch { from: from.clone(), after, to: after, lines: Vec::new() });
         let mut delay = BACKOFF_MIN;
         loop {
@@ -120,7 +120,7 @@ impl Logs {
     }
 
     /// Reads the next local lines after the offset.
-    fn next_batch(&self, from: DcId, after: i64) -> Result<Option<LogBatch>, Error> {
+    fn next_batch(&self, from: HostId, after: i64) -> Result<Option<LogBatch>, Error> {
         let mut batch = LogBatch { from, after, to: after, lines: Vec::new() };
         let segments = self.segments()?;
         for (number, segment) in segments.iter().enumerate() {
@@ -164,7 +164,7 @@ mod tests {
     fn ingests_exactly_once() {
         let dirs = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
         let [source, replica] = dirs.each_ref().map(|dir| Logs::open(dir.path(), Limits::default()).unwrap());
-        let dc: DcId = "chengdu-1".parse().unwrap();
+        let dc: HostId = "chengdu-1".parse().unwrap();
         let next = |after| source.next_batch(dc.clone(), after).unwrap();
         assert_eq!(next(0), None);
         source.append(vec![line("2026-12-18T10:00:00Z", "one")]).unwrap();

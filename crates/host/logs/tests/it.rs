@@ -187,7 +187,7 @@ async fn replicates_exactly_once_across_restarts() {
         sender_node.follow();
         let (logs, dc, url) = (sender_node.logs.clone(), sender_node.dc.clone(), url.clone());
         let client = plain_http_client().build().unwrap();
-        sender_node.spawn(async move { logs.send_to(dc, &url, client).await });
+        sender_node.spawn(async move { logs.send_to((&dc).into(), &url, client).await });
     };
     send(&mut sender_node);
     receiver_node.serve(listener);
@@ -242,7 +242,7 @@ async fn retries_loki_export() {
     node.follow();
     let (logs, dc) = (node.logs.clone(), node.dc.clone());
     let client = plain_http_client().build().unwrap();
-    node.spawn(async move { logs.send_to_loki(dc, &url, client).await });
+    node.spawn(async move { logs.send_to_loki((&dc).into(), &url, client).await });
     let one = (1_797_588_001_000_000_000, "{\"message\":\"one\"}".to_owned());
     wait_for("the line in Loki", async || (received.lock().unwrap().1 == [one.clone()]).then_some(())).await;
     assert!(received.lock().unwrap().0 > 1);
@@ -266,7 +266,7 @@ async fn exports_otlp_spans() {
     node.follow();
     let (logs, dc) = (node.logs.clone(), node.dc.clone());
     let client = plain_http_client().build().unwrap();
-    node.spawn(async move { logs.send_to_otlp(dc, &url, client).await });
+    node.spawn(async move { logs.send_to_otlp((&dc).into(), &url, client).await });
     let request = tokio::time::timeout(DEADLINE, sent.recv()).await.unwrap().unwrap();
     let [resource] = &request.resource_spans[..] else { panic!("{request:?}") };
     let [span] = &resource.scope_spans[0].spans[..] else { panic!("{request:?}") };

@@ -91,7 +91,7 @@ impl Replica {
             self.archive_before_clone(from).await?;
         }
         let staging = self.create_staging_dir().await?;
-        let slot = slot_name(&self.settings.dc);
+        let slot = slot_name(&self.settings.member);
         self.base_backup(from, &staging, &["--slot", &slot], CLONE_TIMEOUT).await?;
         self.stop_gracefully(STOP_TIMEOUT).await?;
         self.install_staging_dir(staging).await

@@ -7,11 +7,11 @@ use dujiang_api::Epoch;
 use dujiang_api::unit::SyncSet;
 use jiff::Timestamp;
 
-use crate::config::{CLIENTS_MAX, sync_names};
+use crate::config::{CLIENTS_MAX, READ_ONLY_CONNECTIONS, sync_names};
 use crate::drift::{FENCE, protected};
 use crate::error::PostgresError;
 use crate::replica::Replica;
-use crate::settings::{ROLE_AGENT, ROLE_REPLICATION};
+use crate::settings::{ROLE_AGENT, ROLE_READ_ONLY, ROLE_REPLICATION};
 use crate::sql::{Session, field, flag, identifier, literal};
 
 /// The function behind [`Session::application_rows`]. Its owner cannot log in and has the application's privileges.
@@ -47,14 +47,17 @@ impl Replica {
         let name = self.settings.application.as_str();
         let app = identifier(name);
         format!(
-            "CREATE ROLE {ROLE_REPLICATION}; CREATE ROLE {app}; {} {} {}
+            "CREATE ROLE {ROLE_REPLICATION}; CREATE ROLE {ROLE_READ_ONLY} IN ROLE pg_read_all_data, pg_read_all_stats;
+             CREATE ROLE {app}; {} {} {} {}
              CREATE ROLE dujiang_reader BYPASSRLS IN ROLE {app};
              GRANT pg_monitor, pg_checkpoint TO {ROLE_REPLICATION};
              GRANT EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean),
              pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean) TO {ROLE_REPLICATION};\n\n\
              CREATE DATABASE {app};\n\n\
-             REVOKE ALL ON DATABASE {app} FROM PUBLIC; GRANT ALL ON DATABASE {app} TO {app};\n\n",
-self.role_sql(ROLE_AGENT),
+             REVOKE ALL ON DATABASE {app} FROM PUBLIC; GRANT ALL ON DATABASE {app} TO {app};
+             GRANT CONNECT ON DATABASE {app} TO {ROLE_READ_ONLY};\n\n",
+            self.role_sql(ROLE_AGENT),
+            self.role_sql(ROLE_READ_ONLY),
             self.role_sql(ROLE_REPLICATION),
             self.role_sql(name),
         )
@@ -66,6 +69,7 @@ self.role_sql(ROLE_AGENT),
         let specific = match role {
             ROLE_AGENT => "SUPERUSER CONNECTION LIMIT -1".to_owned(),
             ROLE_REPLICATION => "NOSUPERUSER REPLICATION CONNECTION LIMIT -1".to_owned(),
+            ROLE_READ_ONLY => format!("NOSUPERUSER NOREPLICATION CONNECTION LIMIT {READ_ONLY_CONNECTIONS}"),
             _ => format!("NOSUPERUSER NOREPLICATION CONNECTION LIMIT {CLIENTS_MAX}"),
         };
         let object = format!("ROLE {}", identifier(role));
@@ -147,7 +151,7 @@ self.role_sql(ROLE_AGENT),
                 session.rows("reset a role or database default", &format!("{alter} RESET {name}")).await?;
             }
         }
-        for role in [self.settings.application.as_str(), ROLE_REPLICATION, ROLE_AGENT] {
+        for role in [self.settings.application.as_str(), ROLE_READ_ONLY, ROLE_REPLICATION, ROLE_AGENT] {
             let (digest, name) = (role_digest(role), literal(&identifier(role)));
             let intact = format!("SELECT {digest} = shobj_description(to_regrole({name}), 'pg_authid')");
             if !flag(&session.prepared_row("verify a role", &intact).await?, 0) {

@@ -13,7 +13,7 @@ use dujiang_service::{files, lock};
 use crate::drift::{self, DriftLog, PINNED};
 use crate::error::{PostgresError, file_error};
 use crate::installation::Installation;
-use crate::settings::{ListenMode, ROLE_AGENT, ROLE_REPLICATION, Settings};
+use crate::settings::{ListenMode, ROLE_AGENT, ROLE_READ_ONLY, ROLE_REPLICATION, Settings};
 use crate::state::{State, Upstream};
 
 /// A standby name that blocks all commits, because no data center can have it.
@@ -24,6 +24,8 @@ pub(crate) const CLIENTS_MAX: u32 = 92;
 const RESERVED: u32 = 8;
 /// Connections that the application's limit leaves for the replication role, which is not a superuser.
 const REPLICATION_CONNECTIONS: u32 = 8;
+/// Connection limit of the read-only role.
+pub(crate) const READ_ONLY_CONNECTIONS: u32 = 8;
 /// `application_name` of a base backup. It is not a valid data center name, so it never counts for the sync
 /// set.
 pub(crate) const CLONING: &str = "-clone-";
@@ -89,7 +91,7 @@ impl ConfigFiles {
 
     /// Writes all files. They take effect at the next start or reload.
     pub(crate) fn write(&self, settings: &Settings, state: &State) -> Result<(), PostgresError> {
-        self.write_as(settings, state, settings.dc.as_str())
+        self.write_as(settings, state, settings.member.as_str())
     }
 
     /// Like [`Self::write`], with a custom `application_name`.
@@ -243,9 +245,9 @@ pub(crate) fn sync_names(set: Option<&SyncSet>) -> String {
     }
 }
 
-/// Name of the replication slot of a data center's replica.
-pub(crate) fn slot_name(dc: &DcId) -> String {
-    dc.as_str().replace('-', "_")
+/// Name of the replication slot of a replica.
+pub(crate) fn slot_name(member: &DcId) -> String {
+    member.as_str().replace('-', "_")
 }
 
 fn parameters(
@@ -258,7 +260,7 @@ fn parameters(
     let upstream = state.upstream.as_ref();
     let conninfo =
         upstream.map(|u| conninfo(files, u, &files.upstream_password(), name, None)).unwrap_or_default();
-    let slot = upstream.map(|_| slot_name(&settings.dc)).unwrap_or_default();
+    let slot = upstream.map(|_| slot_name(&settings.member)).unwrap_or_default();
     // "." is the data directory.
     let (listen, sockets, suffix) = match settings.listen {
         ListenMode::Network => (settings.address.ip().to_string(), "", ""),
@@ -271,7 +273,10 @@ fn parameters(
         ("unix_socket_permissions", "0700".to_owned()),
         ("hba_file", files.hba().display().to_string()),
         ("cluster_name", format!("{} {}{suffix}", settings.unit, settings.dc)),
-        ("max_connections", (CLIENTS_MAX + REPLICATION_CONNECTIONS + RESERVED).to_string()),
+        (
+            "max_connections",
+            (CLIENTS_MAX + REPLICATION_CONNECTIONS + READ_ONLY_CONNECTIONS + RESERVED).to_string(),
+        ),
         ("superuser_reserved_connections", RESERVED.to_string()),
         // Twice the default, because the agent enforces the nominal size of the lock table (`enforce.rs`).
         ("max_locks_per_transaction", "128".to_owned()),
@@ -371,10 +376,11 @@ fn hba_text(settings: &Settings, state: &State) -> String {
     let mut text = format!(
         "{HEADING}hostssl all {ROLE_AGENT} samehost {AUTH}\n\
          hostssl postgres {ROLE_REPLICATION} all {AUTH}\n\
-         hostssl replication {ROLE_REPLICATION} all {AUTH}\n"
+         hostssl replication {ROLE_REPLICATION} all {AUTH}\n\
+         hostssl \"{app}\" {ROLE_READ_ONLY} all {AUTH}\n"
     );
     if state.open {
-        let _ = writeln!(text, "hostssl \"{app}\" \"{app}\" all {AUTH}");
+        let _ = writeln!(text, "hostssl \"{app}\" \"{app}\" samehost {AUTH}");
     }
     text
 }

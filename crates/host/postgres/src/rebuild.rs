@@ -83,7 +83,7 @@ impl Replica {
             .await?;
         }
         let copy = self.create_staging_dir().await?;
-        self.base_backup(from, &copy, &["--slot", &slot_name(&self.settings.dc)], CLONE_TIMEOUT).await?;
+        self.base_backup(from, &copy, &["--slot", &slot_name(&self.settings.member)], CLONE_TIMEOUT).await?;
         Ok(copy)
     }
 }

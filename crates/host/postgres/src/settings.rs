@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{AppId, DcId, UnitId};
-use dujiang_pki::{Identity, PlatformSecret};
+use dujiang_pki::{Identity, Keyring};
 
 use crate::installation::Installation;
 
@@ -16,6 +16,9 @@ pub const ROLE_AGENT: &str = dujiang_pki::AGENT_DATABASE_ROLE;
 /// The role for streaming replication, base backups and rewinds.
 pub const ROLE_REPLICATION: &str = dujiang_pki::REPLICATION_DATABASE_ROLE;
 
+/// The role with which users verify data.
+pub(crate) const ROLE_READ_ONLY: &str = dujiang_pki::READ_ONLY_DATABASE_ROLE;
+
 /// The static configuration of a replica.
 #[derive(Debug, Clone)]
 pub struct Settings {
@@ -23,6 +26,8 @@ pub struct Settings {
     pub unit: UnitId,
     /// This data center.
     pub dc: DcId,
+    /// The name of this replica in sync sets, `pg_stat_replication` and its slot: that of its host.
+    pub member: DcId,
     /// The application; its database and role have the same name.
     pub application: AppId,
     /// Where this replica listens.
@@ -39,8 +44,8 @@ pub struct Settings {
     pub identity: Identity,
     /// The certificate bundle of this data center's databases.
     pub database_identity: PathBuf,
-    /// The secret from which passwords are derived.
-    pub secret: PlatformSecret,
+    /// The passwords.
+    pub secret: Keyring,
     /// The PostgreSQL binaries.
     pub installation: Installation,
     /// An executable with the subcommands `guard` and `exec-postgres`, normally `dujiang`.

@@ -176,7 +176,7 @@ impl Replica {
     /// Ensures this replica's slot on the upstream. Returns false if the slot had been invalidated and was
     /// recreated.
     pub(crate) async fn ensure_slot(&self, upstream: &Session) -> Result<bool, PostgresError> {
-        let name = slot_name(&self.settings.dc);
+        let name = slot_name(&self.settings.member);
         let query = format!(
             "SELECT wal_status = 'lost' FROM pg_replication_slots WHERE slot_name = {}",
             literal(&name)

@@ -59,7 +59,11 @@ async fn reconcile(
                     metrics = configured;
                 }
                 pipeline.apply(options, &inventory);
-                engines.apply(options, &inventory).await;
+                if inventory.is_collector(&options.dc, &options.host()) {
+                    engines.apply(options, &inventory).await;
+                } else {
+                    engines.stop().await;
+                }
             }
             Err(error) => tracing::warn!(path = %cache.display(), %error, "cannot read the resource cache"),
         }

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use dujiang_api::DcId;
-use dujiang_api::platform::DataCenterSpec;
+use dujiang_api::host::HostSpec;
 use dujiang_api::telemetry::{HEARTBEAT, MailSpec, TelemetrySpec};
 use dujiang_pki::Role;
 use serde_json::{Value, json};
@@ -217,7 +217,7 @@ fn data_centers_job(dc: &DcId, inventory: &Inventory, identity: &Path) -> Option
 fn etcd_job(dc: &DcId, members: &BTreeMap<DcId, IpAddr>, identity: &Path) -> Option<Value> {
     let identity = identity.with_file_name(format!("{}.pem", Role::Store));
     let target = |(name, host): (&DcId, &IpAddr)| {
-        let address = SocketAddr::new(*host, DataCenterSpec::PORT_ETCD);
+        let address = SocketAddr::new(*host, HostSpec::PORT_ETCD);
         json!({"targets": [address], "labels": {"dc": dc, "process": "etcd", "target_dc": name}})
     };
     members.contains_key(dc).then(|| {
@@ -297,7 +297,7 @@ mod tests {
                 "etcd"
             ]
         );
-        let expected = json!([{"targets": ["127.0.11.10:8100", "127.0.11.10:8101"], "labels": {"dc": "a", "process": "shop"}}]);
+        let expected = json!([{"targets": ["127.0.11.1:8100", "127.0.11.1:8101"], "labels": {"dc": "a", "process": "shop"}}]);
         assert_eq!(jobs[3]["static_configs"], expected);
         assert!(
             jobs.iter().all(|job| job["scheme"] == "https" && job["tls_config"]["cert_file"].is_string())

@@ -108,7 +108,7 @@ impl Engines {
             .await;
     }
 
-    pub(crate) async fn stop(mut self) {
+    pub(crate) async fn stop(&mut self) {
         tokio::join!(self.metrics.stop(), self.long_term.stop(), self.alerts.stop());
     }
 

@@ -1,14 +1,15 @@
 //! Scrape target discovery from the agent's resource cache, which remains available during control plane
 //! outages.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use dujiang_api::host::{self, Host};
 use dujiang_api::platform::{Application, DataCenter, DataCenterSpec};
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{DcId, Resource};
+use dujiang_api::{DcId, HostId, Resource};
 use dujiang_service::files;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -20,6 +21,7 @@ pub(crate) const RESOURCE_CACHE: &str = "resource-cache.json";
 #[derive(Debug, Clone, Default, Deserialize)]
 pub(crate) struct Inventory {
     pub(crate) data_centers: Vec<DataCenter>,
+    pub(crate) hosts: Vec<Host>,
     pub(crate) applications: Vec<Application>,
     pub(crate) units: Vec<Resource<UnitSpec, IgnoredAny>>,
 }
@@ -47,34 +49,41 @@ impl Inventory {
         self.data_centers.iter().map(|record| record.metadata.name.as_str()).min()
     }
 
-    /// Collector addresses of the other data centers.
-    pub(crate) fn others(&self, dc: &DcId) -> BTreeMap<&str, SocketAddr> {
-        let others = self.data_centers.iter().filter(|record| record.metadata.name != dc.as_str());
-        others.map(|record| (record.metadata.name.as_str(), record.spec.telemetry_address())).collect()
+    /// Whether `host` runs the collector of `dc`. Any other host only ships logs and exports its own metrics.
+    pub(crate) fn is_collector(&self, dc: &DcId, host: &HostId) -> bool {
+        host::collector(&self.hosts, dc).is_some_and(|collector| collector.name() == host.as_str())
     }
 
-    /// Scrape targets of a data center. A standalone control server is scraped only by the first data center.
+    /// Collector addresses of the other data centers.
+    pub(crate) fn others(&self, dc: &DcId) -> BTreeMap<&str, SocketAddr> {
+        let others = self.hosts.iter().map(|host| &host.spec.dc).filter(|other| *other != dc);
+        let collectors =
+            others.collect::<BTreeSet<_>>().into_iter().filter_map(|dc| host::collector(&self.hosts, dc));
+        collectors.map(|host| (host.spec.dc.as_str(), host.spec.telemetry_address())).collect()
+    }
+
+    /// Scrape targets on all hosts of a data center. A standalone control server is scraped only by the first data center.
     pub(crate) fn targets(&self, dc: &DcId, control: &[SocketAddr]) -> Vec<Target> {
-        let Some(spec) = self.data_center(dc) else { return Vec::new() };
+        let hosts = || self.hosts.iter().map(|host| &host.spec).filter(|host| host.dc == *dc);
         let target = |process: &str, address| Target { process: process.to_owned(), address };
-        let mut targets = vec![
-            target("agent", spec.agent_address()),
-            target("gateway", spec.gateway_admin_address()),
-            target("telemetry", spec.telemetry_address()),
-        ];
-        let owner = |address: &SocketAddr| {
-            self.data_centers.iter().find(|record| record.spec.control_address() == *address)
-        };
+        let mut targets = Vec::new();
+        for host in hosts() {
+            targets.extend([
+                target("agent", host.agent_address()),
+                target("gateway", host.gateway_admin_address()),
+                target("telemetry", host.telemetry_address()),
+            ]);
+        }
+        let owner =
+            |address: &SocketAddr| self.hosts.iter().find(|host| host.spec.control_address() == *address);
         let local = control.iter().filter(|address| {
-            owner(address).map_or(self.first(), |record| Some(record.metadata.name.as_str()))
-                == Some(dc.as_str())
+            owner(address).map_or(self.first(), |host| Some(host.spec.dc.as_str())) == Some(dc.as_str())
         });
         targets.extend(local.map(|address| target("control", *address)));
-        for application in self.applications.iter().filter(|app| app.spec.data_centers.contains(dc)) {
-            let instances = 0..application.spec.instances;
-            targets.extend(instances.map(|number| {
-                target(&application.metadata.name, spec.instance_address(&application.spec, number))
-            }));
+        for app in self.applications.iter().filter(|app| app.spec.data_centers.contains(dc)) {
+            let addresses =
+                hosts().flat_map(|host| (0..app.spec.instances).map(|n| host.instance_address(&app.spec, n)));
+            targets.extend(addresses.map(|address| target(app.name(), address)));
         }
         targets
     }
@@ -99,7 +108,11 @@ pub(crate) mod tests {
         let unit = json!({"apiVersion": "dujiang/v1", "kind": "Unit", "metadata": {"name": "u"},
                  "status": {}, "spec": {"application": "shop", "home": "a",
             "replicas": ["a", "b"], "slots": [], "durability": "synchronous", "port": 5401}});
-        let resources = json!({"data_centers": [dc("a", "127.0.11.0/24"), dc("b", "127.0.12.0/24")],
+        let host = |dc: &str, address: &str| {
+            json!({"apiVersion": "dujiang/v1", "kind": "Host", "metadata": {"name": dc},
+                "status": {"phase": "active"}, "spec": {"dc": dc, "address": address}})
+        };
+        let resources = json!({"hosts": [host("a", "127.0.11.1"), host("b", "127.0.12.1")], "data_centers": [dc("a", "127.0.11.0/24"), dc("b", "127.0.12.0/24")],
             "applications": [shop], "units": [unit]});
         serde_json::from_value(resources).unwrap()
     }
@@ -131,8 +144,8 @@ pub(crate) mod tests {
             "agent 127.0.12.1:7100",
             "gateway 127.0.12.1:7201",
             "telemetry 127.0.12.1:7300",
-            "shop 127.0.12.10:8100",
-            "shop 127.0.12.10:8101",
+            "shop 127.0.12.1:8100",
+            "shop 127.0.12.1:8101",
         ];
         assert_eq!(targets, expected);
         assert_eq!(inventory().targets(&dc("c"), &[]), []);

@@ -1,10 +1,11 @@
-//! Log pipeline: tails the data center's log files and sends them to other collectors, Loki and OTLP.
+//! Log pipeline: tails the host's log files and sends them to the collectors, Loki and OTLP.
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
 use dujiang_api::error::chain;
+use dujiang_api::host;
 use dujiang_api::telemetry::{LogsSpec, TracesSpec};
 use dujiang_logs::{Limits, Logs};
 use dujiang_pki::{AllowedPeers, Role, http_client};
@@ -55,8 +56,11 @@ impl LogPipeline {
         if self.followers.is_empty() {
             self.follow(options, inventory);
         }
-        let others = inventory.others(&options.dc).into_iter();
-        let collectors = others.map(|(name, address)| (name.to_owned(), address)).collect();
+        let mut others = inventory.others(&options.dc);
+        let local =
+            host::collector(&inventory.hosts, &options.dc).filter(|it| it.name() != options.host().as_str());
+        others.extend(local.map(|host| (options.dc.as_str(), host.spec.telemetry_address())));
+        let collectors = others.into_iter().map(|(name, address)| (name.to_owned(), address)).collect();
         let (loki, otlp) = (data_center.telemetry.logs.clone(), data_center.telemetry.traces.clone());
         let receivers = Receivers { collectors, loki, otlp };
         if receivers != self.receivers {
@@ -88,29 +92,29 @@ impl LogPipeline {
         match client {
             Ok(client) => {
                 for address in to.collectors.values() {
-                    let (logs, dc, client) = (self.logs.clone(), options.dc.clone(), client.clone());
+                    let (logs, host, client) = (self.logs.clone(), options.host(), client.clone());
                     let url = format!("https://{address}");
-                    self.senders.spawn(async move { logs.send_to(dc, &url, client).await });
+                    self.senders.spawn(async move { logs.send_to(host, &url, client).await });
                 }
             }
             Err(error) => tracing::error!(error = chain(&error), "cannot start log replication"),
         }
         let exporter = |name: &str, authority: Option<&str>| match external_client(options, authority) {
-            Ok(client) => Some((self.logs.clone(), options.dc.clone(), client)),
+            Ok(client) => Some((self.logs.clone(), options.host(), client)),
             Err(reason) => {
                 tracing::error!(reason, "cannot start the {name} exporter");
                 None
             }
         };
         if let Some(LogsSpec { loki, ca_file: authority }) = to.loki.clone()
-            && let Some((logs, dc, client)) = exporter("Loki", authority.as_deref())
+            && let Some((logs, host, client)) = exporter("Loki", authority.as_deref())
         {
-            self.senders.spawn(async move { logs.send_to_loki(dc, &loki, client).await });
+            self.senders.spawn(async move { logs.send_to_loki(host, &loki, client).await });
         }
         if let Some(TracesSpec { otlp, ca_file: authority }) = to.otlp.clone()
-            && let Some((logs, dc, client)) = exporter("OTLP", authority.as_deref())
+            && let Some((logs, host, client)) = exporter("OTLP", authority.as_deref())
         {
-            self.senders.spawn(async move { logs.send_to_otlp(dc, &otlp, client).await });
+            self.senders.spawn(async move { logs.send_to_otlp(host, &otlp, client).await });
         }
     }
 }

@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dujiang_api::DcId;
+use dujiang_api::{DcId, HostId};
 use dujiang_pki::Identity;
 
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -33,6 +33,13 @@ pub struct Options {
     pub listen: SocketAddr,
     /// Sample interval of long-term metrics, normally [`LONG_TERM_INTERVAL`].
     pub long_term_interval: Duration,
+}
+
+impl Options {
+    /// The local host, as named in the identity.
+    pub(crate) fn host(&self) -> HostId {
+        self.identity.name().host().cloned().unwrap_or_else(|| HostId::from(&self.dc))
+    }
 }
 
 /// Listen addresses of the child processes: the four ports after the collector's.

@@ -13,7 +13,7 @@ use axum::http::{HeaderMap, HeaderName, Method, header};
 use axum::middleware::{self, Next};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, get, post};
-use dujiang_api::{Code, DcId, Problem};
+use dujiang_api::{Code, DcId, HostId, Problem};
 use dujiang_logs::Logs;
 use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
 use dujiang_service::http::{Limits, Server, problem_response};
@@ -76,6 +76,7 @@ pub(crate) struct Servers {
 #[derive(Debug, Clone)]
 struct App {
     dc: DcId,
+    host: HostId,
     servers: Servers,
     processes: Processes,
     /// Path of the agent's resource cache.
@@ -95,14 +96,14 @@ pub(crate) async fn listen(
     let agent = options.data.join("run").join(format!("agent-{}.json", options.dc));
     let processes = Processes::new(dir.join("run"), agent);
     let cache = dir.join(RESOURCE_CACHE);
-    let app = App { dc: options.dc.clone(), servers, processes, cache };
+    let app = App { dc: options.dc.clone(), host: options.host(), servers, processes, cache };
     Ok(Server::new(router(app), LIMITS)
         .serve(TlsListener::mutual(listener, acceptor), std::future::pending()))
 }
 
 fn router(app: App) -> Router {
     let logs = app.servers.logs.router();
-    let logs = logs.layer(middleware::from_fn_with_state(app.dc.clone(), authorize_logs));
+    let logs = logs.layer(middleware::from_fn_with_state(app.host.clone(), authorize_logs));
     Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(|| async { "ok\n" }))
@@ -132,7 +133,8 @@ async fn scrape(State(app): State<App>) -> Response {
         metrics.extend(app.processes.collect());
         metrics.extend(logs::collect(&app.servers.logs));
         // The reconcile loop logs read errors.
-        metrics.extend(Inventory::read(&app.cache).ok().map(|inventory| slo::collect(&inventory)));
+        let inventory = Inventory::read(&app.cache).ok().filter(|it| it.is_collector(&app.dc, &app.host));
+        metrics.extend(inventory.map(|inventory| slo::collect(&inventory)));
         metrics
     });
     match read.await {
@@ -227,7 +229,7 @@ async fn silence(State(app): State<App>, Extension(peer): Extension<Peer>, reque
 /// Logs may contain customer data: only control servers and operators may read them, and only other
 /// collectors may write.
 async fn authorize_logs(
-    State(dc): State<DcId>,
+    State(host): State<HostId>,
     Extension(peer): Extension<Peer>,
     request: Request,
     next: Next,
@@ -235,7 +237,7 @@ async fn authorize_logs(
     let allowed = if request.method().is_safe() {
         [Role::Control, Role::Operator].contains(&peer.name.role())
     } else {
-        is_peer_collector(&peer, &dc)
+        peer.name.role() == Role::Telemetry && peer.name.host() != Some(&host)
     };
     if allowed {
         next.run(request).await

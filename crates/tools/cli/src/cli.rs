@@ -70,6 +70,12 @@ register! {
         Down => down,
         Manifest => manifest,
     }
+    "Installation" {
+        Init => init,
+        Join => join,
+        Host => host,
+        Token => token,
+    }
     "Resources" {
         Get => get,
         Describe => describe,
@@ -111,6 +117,7 @@ register! {
     }
     "Drills and audit" {
         Drill => drill,
+        Verify => verify,
         Evidence => evidence,
         Audit => audit,
     }
@@ -119,7 +126,6 @@ register! {
         Logout => logout,
         User => user,
         Operator => operator,
-        Token => token,
         AppToken => app_token,
     }
     "Internal" {

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use dujiang_client::Client;
+use dujiang_devcluster::data_dir::{is_installed_host, xdg_dir};
 use dujiang_devcluster::{Failure, RunState, operator_file};
 use dujiang_pki::Identity;
 use serde::de::DeserializeOwned;
@@ -49,6 +50,19 @@ impl Context {
     /// The absolute path of the data directory, which need not exist.
     pub fn data(&self) -> &Path {
         &self.data
+    }
+
+    /// The directory for the lock, journals and evidence of drills: the data directory of `dujiang up`, or else the
+    /// user's state directory, which is created.
+    pub fn drill_dir(&self) -> Result<PathBuf, Failure> {
+        if self.globals.control.is_empty() && !is_installed_host(&self.data) {
+            return Ok(self.data.clone());
+        }
+        let dir = xdg_dir("XDG_STATE_HOME", ".local/state")?;
+        for path in ["run", "evidence"].map(|name| dir.join(name)) {
+            std::fs::create_dir_all(&path).map_err(Failure::file("create", &path))?;
+        }
+        Ok(dir)
     }
 
     /// The value of `--identity`.

@@ -3,8 +3,10 @@
 pub mod cli;
 pub mod commands;
 pub mod context;
+pub mod deletion;
 mod disk_image;
 pub mod format;
+mod installation;
 pub mod login;
 pub mod operations;
 pub mod output;

@@ -20,7 +20,7 @@ pub fn read(file: &Path) -> Result<JoinToken, Failure> {
     read.map_err(|error| Failure::because(format!("cannot read {}", file.display()), &error))?;
     JoinToken::from_line(&text).map_err(|error| {
         Failure::because(format!("{} does not contain a join token", file.display()), &error)
-            .hint("create one with `dujiang token create --dc DC --out FILE`")
+            .hint("create one with `dujiang token create --host HOST --out FILE`")
     })
 }
 

@@ -26,6 +26,8 @@ pub const OIDC_FILE: &str = "oidc.json";
 pub const ACCESS_FILE: &str = "access.json";
 /// The control store of a single control server.
 pub const REDB_FILE: &str = "control/store.redb";
+/// The configuration of an installed host.
+pub(crate) const HOST_FILE: &str = "host.json";
 /// The supervisor's log.
 pub const SUPERVISOR_LOG: &str = "log/supervisor.log";
 /// The etcd members that remain after `store recover`; absent while the cluster is complete.
@@ -35,7 +37,7 @@ const MARKER_FILE: &str = "dujiang.json";
 /// Exists while the directory is being purged.
 const PURGING: &str = "purging";
 /// Version of the layout and of all formats stored in it. A build starts only its own format.
-const FORMAT: u32 = 4;
+const FORMAT: u32 = 5;
 /// The PostgreSQL user must be able to traverse the directory; secret files have their own modes.
 const MODE_DIR: u32 = 0o755;
 const SECRET_BYTES: usize = 32;
@@ -43,6 +45,11 @@ const SECRET_BYTES: usize = 32;
 /// Path of the local operator's certificate, which the CLI uses by default.
 pub fn operator_file(data: &Path) -> PathBuf {
     data.join("operator.pem")
+}
+
+/// Whether `dujiang init` or `dujiang join` has set up the directory.
+pub fn is_installed_host(data: &Path) -> bool {
+    data.join(HOST_FILE).exists()
 }
 
 /// The absolute path of the data directory: `explicit`, or the default for the current user.
@@ -113,8 +120,14 @@ pub struct Lock {
 }
 
 impl DataDir {
-    /// Opens the directory, initializing it if it is missing or empty. Rejects foreign files and other formats.
+    /// Like [`Self::create`], and generates the platform secret if it is missing.
     pub fn prepare(path: &Path) -> Result<Self, Failure> {
+        let data = Self::create(path)?;
+        data.ensure_secret().map(|()| data)
+    }
+
+    /// Opens the directory, initializing it if it is missing or empty. Rejects foreign files and other formats.
+    pub(crate) fn create(path: &Path) -> Result<Self, Failure> {
         DirBuilder::new().recursive(true).mode(MODE_DIR).create(path).map_err(io_error("create", path))?;
         let mut entries = fs::read_dir(path).map_err(io_error("read", path))?;
         // An interrupted first start can leave the marker's temporary file.
@@ -130,7 +143,6 @@ impl DataDir {
         for dir in ["run/power-off", "log", "dc"].map(|dir| data.join(dir)) {
             fs::create_dir_all(&dir).map_err(io_error("create", &dir))?;
         }
-        data.ensure_secret()?;
         Ok(data)
     }
 
@@ -313,7 +325,7 @@ impl DataDir {
                 "{} is missing, and database passwords depend on it",
                 path.display()
             ))
-            .hint("restore the file from a backup, or copy it from another host of this platform"));
+            .hint("restore the file from a backup, or copy it from a control host of this platform"));
         }
         let secret = data_encoding::HEXLOWER.encode(&rand::random::<[u8; SECRET_BYTES]>());
         files::write_durably(&path, secret.as_bytes(), files::MODE_SECRET).map_err(io_error("write", &path))

@@ -1,11 +1,13 @@
 //! A complete platform on one machine: its manifest, data directory and process supervisor (`dujiang up`),
-//! and offline maintenance of its control store.
+//! offline maintenance of its control store, and the installation of the same manifest on real hosts.
 
 mod batch;
 pub mod data_dir;
 mod duration;
 pub mod evidence_key;
 mod failure;
+mod identities;
+pub mod install;
 pub mod manifest;
 mod os_user;
 pub mod processes;

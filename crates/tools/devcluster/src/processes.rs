@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+pub use dujiang_agent::processes::{ENV_DATA, ENV_DC};
 use dujiang_api::DcId;
 use dujiang_service::proc;
 use dujiang_service::process::ENV_RECORD;
@@ -10,10 +11,6 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::time::{Instant, sleep};
 
-/// Environment variable with the data directory. Users set it too, so it does not identify a platform process.
-pub const ENV_DATA: &str = "DUJIANG_DATA";
-/// Environment variable with a process's data center.
-pub const ENV_DC: &str = "DUJIANG_DC";
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// Only a process that was being spawned survives a round of kills.
 const KILL_ROUNDS_MAX: usize = 100;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use dujiang_api::DcId;
 use dujiang_api::operation::Operation;
 use dujiang_api::status::Status;
-use dujiang_client::Client;
+use dujiang_client::{Client, Method};
 use dujiang_devcluster::Failure;
 use jiff::Timestamp;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -27,6 +27,8 @@ use crate::scenario::Options;
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// Allows for base backups of the rejoining replicas.
 pub(crate) const RECOVERY_TIMEOUT: Duration = Duration::from_secs(180);
+/// Allowance for an agent to restart and kill its host's processes, which a remote drill cannot observe.
+const KILL_TIME: Duration = Duration::from_millis(500);
 pub(crate) const CANCELLED: &str = "the drill was cancelled";
 
 pub(crate) struct DrillContext<'a> {
@@ -91,6 +93,25 @@ impl DrillContext<'_> {
     /// Sleeps until `deadline` or cancellation.
     pub(crate) async fn sleep_until(&self, deadline: Instant) {
         self.options.cancel.run_until_cancelled(sleep_until(deadline)).await;
+    }
+
+    /// Has the agents inject the fault that the operation describes, and returns the time at which it takes effect.
+    pub(crate) async fn inject_through_api(
+        &mut self,
+        operation: &Operation,
+        delay: Duration,
+    ) -> Result<Instant, Failure> {
+        self.fault.injected_us = now_us();
+        self.client
+            .request(Method::POST, &format!("/v1/operations/{}/fault", operation.name()))
+            .send()
+            .await?;
+        let injected_at = Instant::now() + delay;
+        if !delay.is_zero() {
+            sleep_until(injected_at + KILL_TIME).await;
+        }
+        self.fault.dead_us = now_us();
+        Ok(injected_at)
     }
 
     /// Powers data centers off and returns the time of the injection.

@@ -1,7 +1,9 @@
 //! Scenarios that automatic failover must handle: the loss of a data center and the crash of a primary.
 
 use std::io;
+use std::time::Duration;
 
+use dujiang_api::drill::HostFault;
 use dujiang_api::operation::Operation;
 use dujiang_api::status::Status;
 use dujiang_api::{DcId, UnitId};
@@ -10,6 +12,7 @@ use nix::sys::signal::Signal;
 use tokio::time::Instant;
 
 use crate::context::{DrillContext, WAIT_TIMEOUT};
+use crate::faults::is_local;
 use crate::health::{ClientExt as _, Goal};
 use crate::journal::now_us;
 use crate::outage::{self, UnitOutage};
@@ -30,7 +33,12 @@ pub(crate) async fn dc_loss(
     context.report.limit_ms =
         Some(if before.leader == dc.as_str() { LEADER_LOSS_RTO_MS } else { DC_LOSS_RTO_MS });
     context.fault.dc = Some(dc.clone());
-    let injected_at = context.power_off(operation, vec![dc.clone()])?;
+    let injected_at = if is_local(&context.environment.data) {
+        context.power_off(operation, vec![dc.clone()])?
+    } else {
+        context.event(operation, "injected", &format!("killing the processes on the hosts of {dc}"));
+        context.inject_through_api(operation, HostFault::POWER_OFF_DELAY).await?
+    };
     await_failover(context, operation, before, injected_at, |unit| before.units[unit].unit.status.home == *dc)
         .await
 }
@@ -44,12 +52,17 @@ pub(crate) async fn primary_crash(
     let home = &before.units[unit].unit.status.home;
     context.report.subject = format!("{} in {home}", context.report.subject);
     context.event(operation, "injected", &format!("killing the primary of {unit} in {home}"));
-    let failed =
-        |error: io::Error| Failure::because(format!("cannot kill the primary of {unit} in {home}"), &error);
-    let postmaster = processes::postmaster(&context.environment.data, home, unit).map_err(failed)?;
-    let postmaster = postmaster.ok_or_else(|| failed(io::Error::other("it is not running")))?;
-    context.fault.injected_us = now_us();
-    postmaster.signal(Signal::SIGKILL).map_err(failed)?;
+    if is_local(&context.environment.data) {
+        let failed = |error: io::Error| {
+            Failure::because(format!("cannot kill the primary of {unit} in {home}"), &error)
+        };
+        let postmaster = processes::postmaster(&context.environment.data, home, unit).map_err(failed)?;
+        let postmaster = postmaster.ok_or_else(|| failed(io::Error::other("it is not running")))?;
+        context.fault.injected_us = now_us();
+        postmaster.signal(Signal::SIGKILL).map_err(failed)?;
+    } else {
+        context.inject_through_api(operation, Duration::ZERO).await?;
+    }
     (context.report.killed, context.report.limit_ms) = (1, Some(PRIMARY_CRASH_RTO_MS));
     await_failover(context, operation, before, Instant::now(), |name| name == unit).await
 }

@@ -1,7 +1,8 @@
-//! The endpoints and credentials of one application, read from the data directory so that no control plane is needed.
+//! The endpoints and credentials of one application. This module reads them from a local platform's data directory.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::{fmt, fs, io};
 
 use dujiang_api::hooks::HooksSpec;
@@ -9,9 +10,10 @@ use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::units_file::UnitsFile;
 use dujiang_api::{DcId, Slot, SlotRange, UnitId};
 use dujiang_devcluster::{Failure, RunState};
-use dujiang_pki::{CaDirectory, Connector, PlatformSecret, anonymous_http_client, ca_file, read_token_file};
+use dujiang_pki::{CaDirectory, Connector, Keyring, anonymous_http_client, ca_file, read_token_file};
 use dujiang_service::files::{parent, read_json};
 use serde::{Deserialize, Serialize};
+use tempfile::TempDir;
 
 /// The `sub` claim of hook tokens. Idempotency keys are scoped to it, so it never changes.
 pub const SUBJECT: &str = "dujiang-load";
@@ -27,16 +29,19 @@ pub struct Environment {
     pub command: PathBuf,
     /// The `dujiang` executable that runs the platform.
     pub cli: PathBuf,
-    /// The platform's data directory.
+    /// The directory for journals and evidence: the data directory of a local platform.
     pub data: PathBuf,
     /// Client credentials for the gateways.
     pub credentials: Credentials,
-    /// One gateway per data center.
+    /// One gateway per host.
     pub gateways: Vec<Gateway>,
     /// The application's units.
     pub units: BTreeMap<UnitId, UnitEndpoints>,
     #[serde(skip)]
     pub(crate) hooks: HooksSpec,
+    /// Holds the files of credentials that came from the API.
+    #[serde(skip)]
+    pub(crate) _credentials_dir: Option<Arc<TempDir>>,
 }
 
 /// A gateway's client endpoint.
@@ -138,22 +143,6 @@ impl Environment {
         Self::new(data, name, spec.ok_or_else(|| not_found(format_args!("application {name}")))?)
     }
 
-    /// The environment of the application that owns `unit`.
-    pub fn of_unit(data: &Path, unit: &UnitId) -> Result<Self, Failure> {
-        let entry =
-            units_files(data)?.into_iter().flat_map(|file| file.units).find(|entry| entry.unit == *unit);
-        Self::open(data, entry.ok_or_else(|| not_found(format_args!("unit {unit}")))?.application.as_str())
-    }
-
-    /// The environment of the first application, by name, that declares a workload.
-    pub(crate) fn with_workload(data: &Path) -> Result<Self, Failure> {
-        let declares =
-            |spec: &ApplicationSpec| spec.hooks.as_ref().is_some_and(|hooks| !hooks.workload.is_empty());
-        let first = applications(data)?.into_iter().find(|(_, spec)| declares(spec));
-        let (name, spec) = first.ok_or_else(|| Failure::usage("no application declares hooks.workload"))?;
-        Self::new(data, &name, spec)
-    }
-
     pub(crate) fn new(data: &Path, name: &str, spec: ApplicationSpec) -> Result<Self, Failure> {
         let hooks = spec.hooks.unwrap_or_default();
         let token_file =
@@ -180,6 +169,7 @@ impl Environment {
                 .collect(),
             units: units(data, name, files)?,
             hooks,
+            _credentials_dir: None,
         })
     }
 }
@@ -196,7 +186,7 @@ fn units(
     files: Vec<UnitsFile>,
 ) -> Result<BTreeMap<UnitId, UnitEndpoints>, Failure> {
     let path = data.join("secret");
-    let secret = PlatformSecret::read(&path).map_err(Failure::file("read", &path))?;
+    let secret = Keyring::read(&path).map_err(Failure::file("read", &path))?;
     let mut units = BTreeMap::<UnitId, UnitEndpoints>::new();
     for file in files {
         for entry in file.units.into_iter().filter(|entry| entry.application.as_str() == application) {

@@ -10,6 +10,11 @@ use nix::sys::signal::Signal;
 
 use crate::processes::{self, Process};
 
+/// Whether `data` belongs to a platform on this machine. If not, faults are injected through the API.
+pub(crate) fn is_local(data: &Path) -> bool {
+    data.join("dc").is_dir()
+}
+
 /// Powers a data center on or off. The supervisor kills, and does not restart, a data center that is off.
 pub fn set_power(data: &Path, dc: &DcId, on: bool) -> io::Result<()> {
     let marker = DataDir::open(data).map_err(io::Error::other)?.power_off_marker(dc);

@@ -1,23 +1,24 @@
 //! Reports the data loss of a forced promotion by joining decoded loss manifests with the gateways' response journals.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fs::File;
-use std::io::{self, BufRead as _, BufReader};
+use std::io;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use dujiang_api::UnitId;
-use dujiang_api::loss::{
-    ID_PREFIX, LOSSES_FILE, LossManifest, RESPONSES_FILE, ROTATED_EXTENSION, ResponseRecord,
-};
+use dujiang_api::host::HostSpec;
+use dujiang_api::loss::{ID_PREFIX, LossManifest, ResponseRecord, UnitLosses};
 use dujiang_api::protocol::client_key;
 use dujiang_api::unit::UnverifiedInterval;
+use dujiang_client::{Client, Method};
 use dujiang_devcluster::Failure;
-use dujiang_service::files::read_json;
 use serde::Serialize;
 
 use crate::environment::{Environment, subdirs};
 use crate::hook::Hook;
 use crate::protocol::{DecodeRequest, DecodedLosses, LostRecord};
+
+const READ_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// Whether the client received a successful response.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -58,8 +59,8 @@ pub struct LostWrite {
 /// The known data loss of one unit.
 #[derive(Debug, Default, Serialize)]
 pub struct LossReport {
-    /// The loss manifests that were read.
-    pub manifests: Vec<PathBuf>,
+    /// The loss manifests that were read, as `HOST:PATH`.
+    pub manifests: Vec<String>,
     /// Names of each record's values.
     pub columns: Vec<String>,
     /// The lost records.
@@ -71,26 +72,30 @@ pub struct LossReport {
 impl LossReport {
     /// Reads and decodes the unit's loss manifests. `unverified` intervals that no manifest covers are reported as unknown.
     pub async fn read(
+        client: &Client,
         environment: &Environment,
         unit: &UnitId,
         unverified: &[UnverifiedInterval],
     ) -> Result<Self, Failure> {
-        let (data, decoder) = (&environment.data, &environment.hooks.loss_decoder);
-        let (files, manifests): (Vec<_>, Vec<_>) =
-            manifests(data, unit).map_err(Failure::file("read", data))?.into_iter().unzip();
+        let decoder = &environment.hooks.loss_decoder;
+        let request = client.request(Method::GET, &format!("/v1/units/{unit}/losses")).timeout(READ_TIMEOUT);
+        let UnitLosses { manifests, unreachable } = request.json().await?;
+        let (files, manifests): (Vec<_>, Vec<_>) = manifests.into_iter().unzip();
         let uncovered = unverified.iter().filter(|interval| {
             !manifests
                 .iter()
                 .any(|manifest| manifest.dc == interval.dc && manifest.epoch == Some(interval.epoch))
         });
         let mut unknown: Vec<_> = uncovered.map(ToString::to_string).collect();
+        unknown.extend(
+            unreachable.iter().map(|(host, cause)| format!("{host} may have loss manifests: {cause}")),
+        );
         for (file, manifest) in files.iter().zip(&manifests) {
             if let Some(reason) = &manifest.incomplete {
-                unknown.push(format!("{} is incomplete: {reason}", file.display()));
+                unknown.push(format!("{file} is incomplete: {reason}"));
             } else if decoder.is_empty() && manifest.transactions > 0 {
                 unknown.push(format!(
-                    "{} cannot be decoded: the application declares no hooks.loss_decoder",
-                    file.display()
+                    "{file} cannot be decoded: the application declares no hooks.loss_decoder"
                 ));
             }
         }
@@ -99,7 +104,20 @@ impl LossReport {
             let request = DecodeRequest { environment: environment.clone(), unit: unit.clone(), manifests };
             result = Hook::start(environment, "loss_decoder", decoder)?.call(&request).await?;
         }
-        let lost = Responses::read(data, unit).map_err(Failure::file("read", data))?.assess(result.records);
+        let mut responses = Responses::default();
+        if !result.records.is_empty() {
+            for host in client.resources::<HostSpec>().list(None).await? {
+                if let Err(failure) = responses.download(client, host.name(), unit).await {
+                    unknown.push(format!(
+                        "the responses of {} are missing: {}",
+                        host.name(),
+                        failure.message()
+                    ));
+                    responses.is_incomplete = true;
+                }
+            }
+        }
+        let lost = responses.assess(result.records);
         Ok(Self { manifests: files, columns: result.columns, lost, unknown })
     }
 
@@ -136,16 +154,11 @@ impl LossReport {
     }
 }
 
-/// The unit's loss manifests from all data centers, with their paths.
+/// The unit's loss manifests in the data directory of a local platform, with their paths.
 pub fn manifests(data: &Path, unit: &UnitId) -> io::Result<Vec<(PathBuf, LossManifest)>> {
     let mut manifests = Vec::new();
     for dc in subdirs(&data.join("dc"))? {
-        let dirs = subdirs(&dc.join(format!("units/{unit}/diverged-wal")))?;
-        // The agent is still writing a `.new` directory.
-        for dir in dirs.iter().filter(|dir| dir.extension().is_none_or(|extension| extension != "new")) {
-            let file = dir.join(LOSSES_FILE);
-            manifests.extend(read_json(&file)?.map(|manifest| (file, manifest)));
-        }
+        manifests.extend(dujiang_agent::loss_manifests(&dc, unit)?);
     }
     Ok(manifests)
 }
@@ -156,31 +169,28 @@ struct Responses {
     statuses: BTreeMap<String, BTreeSet<u16>>,
     /// ID prefixes of the records that successful bulk requests wrote.
     written: BTreeSet<String>,
+    /// Whether a journal is missing, which may hold a success after a rejection.
+    is_incomplete: bool,
 }
 
 impl Responses {
-    fn read(data: &Path, unit: &UnitId) -> io::Result<Self> {
-        let mut responses = Self::default();
-        let journals =
-            subdirs(&data.join("dc"))?.into_iter().map(|dc| dc.join("gateway").join(RESPONSES_FILE));
-        for path in journals.flat_map(|path| [path.with_extension(ROTATED_EXTENSION), path]) {
-            let file = match File::open(path) {
-                Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
-                file => file?,
-            };
-            for line in BufReader::new(file).lines() {
-                // A killed gateway may leave a truncated line.
-                let record = serde_json::from_str::<ResponseRecord>(&line?).ok();
-                let Some(record) = record.filter(|record| record.unit == *unit) else { continue };
-                if (200..300).contains(&record.status) {
-                    responses
-                        .written
-                        .extend(record.written.iter().flat_map(|ids| ids.split(',')).map(str::to_owned));
-                }
-                responses.statuses.entry(record.key).or_default().insert(record.status);
+    async fn download(&mut self, client: &Client, host: &str, unit: &UnitId) -> Result<(), Failure> {
+        let request =
+            client.request(Method::GET, &format!("/v1/hosts/{host}/responses")).timeout(READ_TIMEOUT);
+        let journal = request.send().await?.text().await;
+        self.add(&journal.map_err(|e| Failure::because("the download failed", &e))?, unit);
+        Ok(())
+    }
+
+    fn add(&mut self, journal: &str, unit: &UnitId) {
+        // A killed gateway may leave a truncated line.
+        let records = journal.lines().filter_map(|line| serde_json::from_str::<ResponseRecord>(line).ok());
+        for record in records.filter(|record| record.unit == *unit) {
+            if (200..300).contains(&record.status) {
+                self.written.extend(record.written.iter().flat_map(|ids| ids.split(',')).map(str::to_owned));
             }
+            self.statuses.entry(record.key).or_default().insert(record.status);
         }
-        Ok(responses)
     }
 
     fn acknowledged(&self, record: &LostRecord) -> Acknowledged {
@@ -193,7 +203,9 @@ impl Responses {
         let rejected = |statuses: &BTreeSet<u16>| statuses.iter().all(|status| (400..500).contains(status));
         match self.statuses.get(key) {
             Some(statuses) if statuses.iter().any(|status| (200..300).contains(status)) => Acknowledged::Yes,
-            Some(statuses) if rejected(statuses) && unscoped.is_none_or(rejected) => Acknowledged::No,
+            Some(statuses) if !self.is_incomplete && rejected(statuses) && unscoped.is_none_or(rejected) => {
+                Acknowledged::No
+            }
             // A missing line proves nothing: journals rotate, and a killed gateway loses its buffer.
             _ => Acknowledged::Unknown,
         }
@@ -221,7 +233,6 @@ impl Responses {
 
 #[cfg(test)]
 mod tests {
-    use dujiang_api::{Lsn, Position};
     use serde_json::json;
 
     use super::*;
@@ -250,27 +261,14 @@ mod tests {
 
     #[test]
     fn proposes_action_for_each_lost_record() {
-        let dir = tempfile::tempdir().unwrap();
-        let unit = UnitId::new("unit-1").unwrap();
-        let write = |path: &str, text: &str| {
-            let path = dir.path().join(path);
-            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
-            std::fs::write(path, text).unwrap();
-        };
-        let end = Position { timeline: 2, flushed: Lsn(9) };
-        let manifest =
-            json!({"unit": unit, "dc": "a", "fork": Lsn(1), "end": end, "transactions": 4, "rows": {}});
-        write("dc/a/units/unit-1/diverged-wal/1/losses.json", &manifest.to_string());
-        write("dc/a/units/unit-1/diverged-wal/2.new/losses.json", "partial");
-        assert_eq!(manifests(dir.path(), &unit).unwrap().len(), 1);
-
+        let (unit, mut responses) = (UnitId::new("unit-1").unwrap(), Responses::default());
         let bulk_id = "0190a1b2-c3d4-7e5f-8a6b-7c8d9e0f0001";
         let line = |key: &str, status: u16| {
             let written = (key == "bulk").then_some(&bulk_id[..ID_PREFIX]);
             json!({"at": "t", "unit": unit, "epoch": 1, "key": key, "status": status, "written": written})
                 .to_string()
         };
-        write("dc/a/gateway/responses.older.jsonl", &line("ok", 504));
+        responses.add(&line("ok", 504), &unit);
         let lines = [
             line("ok", 201),
             line("rejected", 422),
@@ -278,12 +276,12 @@ mod tests {
             line("bulk", 200),
             "{partial".into(),
         ];
-        write("dc/b/gateway/responses.jsonl", &lines.join("\n"));
+        responses.add(&lines.join("\n"), &unit);
         let mut records = Vec::from(
             ["ok", "ok", "rejected", "timeout", "unjournaled", "retried"].map(|key| record(key, key)),
         );
         records.push(record(bulk_id, "item-1"));
-        let lost = Responses::read(dir.path(), &unit).unwrap().assess(records);
+        let lost = responses.assess(records);
         assert_eq!(
             lost.iter()
                 .map(|lost| (lost.acknowledged, lost.action, lost.record.correction.as_str()))

@@ -13,6 +13,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::context::cancelled_early;
 use crate::environment::Environment;
+use crate::faults::is_local;
 use crate::health::ClientExt as _;
 use crate::report::Report;
 use crate::scenario::{Options, Scenario};
@@ -31,6 +32,7 @@ pub async fn request_and_run(
 ) -> Result<Report, Failure> {
     let mut operation = None;
     if let Some(params) = scenario.to_params(options) {
+        let params = Drill { attended: !is_local(&environment.data), ..params };
         let requested = request(client, &environment.data, &params).await?;
         operation = Some(await_approval(client, requested, &options.cancel).await?);
     }
@@ -50,7 +52,7 @@ pub async fn execute(
         operation.spec.parse::<Drill>().filter(|_| operation.status.state == OperationState::Pending);
     let params = params.ok_or_else(|| Failure::usage(format!("{name} is not a pending drill")))?;
     let (scenario, load, duration) = Scenario::from_params(&params)?;
-    let environment = match scenario.environment(data, None) {
+    let environment = match scenario.environment(client, data, None).await {
         Ok(environment) => environment,
         Err(failure) => {
             return workflow::roll_back(client, data, name, failure.message()).await.and(Err(failure));
@@ -65,8 +67,10 @@ async fn request(client: &Client, data: &Path, params: &Drill) -> Result<Operati
     let mut awaiting = None;
     for operation in client.resources::<OperationSpec>().list(None).await? {
         match (operation.spec.parse::<Drill>(), operation.status.state) {
-            // This process holds the lock, so no drill is actually running.
-            (Some(_), OperationState::Running) => {
+            // The lock proves that no local drill is running. Any other must have been cancelled first.
+            (Some(other), OperationState::Running)
+                if is_local(data) && !other.attended || operation.status.abort.is_some() =>
+            {
                 workflow::roll_back(client, data, operation.name(), INTERRUPTED).await?;
             }
             (Some(other), OperationState::Awaiting) if other == *params => awaiting = Some(operation),

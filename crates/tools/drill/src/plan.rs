@@ -173,7 +173,7 @@ impl Plan {
                     .map_or(Ok(true), Err)
             }
             Step::Drill(scenario, duration) => {
-                let environment = scenario.environment(data, None)?;
+                let environment = scenario.environment(client, data, None).await?;
                 let options = Options {
                     load: self.load,
                     duration: *duration,

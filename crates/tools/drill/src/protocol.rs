@@ -50,8 +50,8 @@ pub struct WorkloadSpec {
 pub struct CheckRequest {
     /// Endpoints and credentials.
     pub environment: Environment,
-    /// The workload's journal.
-    pub journal: PathBuf,
+    /// The workload's journal. Without one, only the application's invariants are checked.
+    pub journal: Option<PathBuf>,
     /// Idempotency keys that loss manifests account for, and that may therefore be missing.
     pub lost: BTreeSet<String>,
 }

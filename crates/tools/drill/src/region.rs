@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep};
 
 use crate::context::{DrillContext, RECOVERY_TIMEOUT, WAIT_TIMEOUT, cancelled_early};
 use crate::environment::{Environment, not_found};
-use crate::faults::Freeze;
+use crate::faults::{Freeze, is_local};
 use crate::health::{ClientExt as _, Goal, connect};
 use crate::journal::now_us;
 use crate::losses::{Acknowledged, LossReport};
@@ -30,6 +30,12 @@ pub(crate) async fn partition(
     context: &DrillContext<'_>,
     region: &RegionId,
 ) -> Result<(Vec<DcId>, Vec<DcId>), Failure> {
+    if !is_local(&context.environment.data) {
+        return Err(Failure::rejected(
+            "this drill loses acknowledged writes, and runs only on the machine of `dujiang up`",
+        )
+        .hint("`dujiang drill dc-loss` works on any platform"));
+    }
     let manifest = DataDir::open(&context.environment.data)?.manifest()?;
     if manifest.access.production {
         return Err(Failure::rejected(
@@ -194,8 +200,8 @@ pub(crate) async fn measure(context: &mut DrillContext<'_>) -> Result<BTreeSet<S
     }
     let mut keys = BTreeSet::new();
     for (name, view) in context.client.status().await?.units {
-        let losses =
-            LossReport::read(&Environment::of_unit(&context.environment.data, &name)?, &name, &[]).await?;
+        let environment = Environment::fetch_for(&context.client, &context.environment.data, &name).await?;
+        let losses = LossReport::read(&context.client, &environment, &name, &[]).await?;
         if let Some(loss) = report.losses.get_mut(&name) {
             loss.home_after = Some(view.unit.status.home);
             loss.lost = losses.lost.len() as u64;

@@ -47,7 +47,9 @@ fn apply(queue: &mut Queue, event: &Event) -> Result<(), dujiang_client::Error> 
         "delete" => drop(queue.remove(&event.json::<Deleted>()?.name)),
         _ => {}
     }
-    let drills = operations.into_iter().filter(|operation| operation.spec.is::<Drill>());
+    let drills = operations
+        .into_iter()
+        .filter(|operation| operation.spec.parse::<Drill>().is_some_and(|drill| !drill.attended));
     queue.extend(drills.map(|operation| (operation.metadata.name, operation.status.state)));
     queue.retain(|_, state| matches!(state, OperationState::Pending | OperationState::Running));
     Ok(())

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use dujiang_api::drill::{Drill, DrillTarget};
 use dujiang_api::{DcId, RegionId, UnitId};
+use dujiang_client::Client;
 use dujiang_devcluster::Failure;
 use serde::Deserialize;
 use tokio_util::sync::CancellationToken;
@@ -96,12 +97,19 @@ impl Scenario {
     }
 
     /// The application to load: the one named, else the unit's, else the first that declares a workload.
-    pub fn environment(&self, data: &Path, application: Option<&str>) -> Result<Environment, Failure> {
-        match (application, self) {
-            (Some(name), _) => Environment::open(data, name),
-            (None, Self::PrimaryCrash(unit) | Self::Moves(unit, _)) => Environment::of_unit(data, unit),
-            (None, _) => Environment::with_workload(data),
-        }
+    pub async fn environment(
+        &self,
+        client: &Client,
+        data: &Path,
+        application: Option<&str>,
+    ) -> Result<Environment, Failure> {
+        let environment = match (application, self) {
+            (None, Self::PrimaryCrash(unit) | Self::Moves(unit, _)) => {
+                Environment::fetch_for(client, data, unit).await
+            }
+            _ => Environment::fetch(client, data, application).await,
+        };
+        environment?.with_token(client).await
     }
 
     /// The operation's parameters. A region loss has none, because it must not be requestable through the API.
@@ -113,7 +121,7 @@ impl Scenario {
             Self::RegionLoss { .. } => return None,
         };
         let seconds = u32::try_from(self.duration(options.duration).as_secs()).unwrap_or(u32::MAX);
-        Some(Drill { kind, object, moves, seconds, rate: options.load.rate })
+        Some(Drill { kind, object, moves, seconds, rate: options.load.rate, attended: false })
     }
 
     pub(crate) fn from_params(params: &Drill) -> Result<(Self, LoadSpec, Option<Duration>), Failure> {
@@ -158,6 +166,7 @@ mod tests {
             moves,
             seconds: 7,
             rate: 40,
+            attended: false,
         };
         for params in [
             drill(DrillTarget::DataCenter, "chengdu-1", None),

@@ -3,7 +3,7 @@
 //! An interrupted drill is rolled back instead of resumed, because its workload and measurements end with its process.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use dujiang_api::drill::Drill;
@@ -56,6 +56,20 @@ pub async fn run(
     execute(environment, scenario, options, progress, None, None).await
 }
 
+/// Runs the application's checker. `lost` holds the idempotency keys of writes in the journal that may be missing.
+pub async fn check(
+    environment: &Environment,
+    journal: Option<PathBuf>,
+    lost: BTreeSet<String>,
+) -> Result<Findings, Failure> {
+    let mut checker = Hook::start(environment, "checker", &environment.hooks.checker)?;
+    let mut findings: Findings =
+        checker.call(&CheckRequest { environment: environment.clone(), journal, lost }).await?;
+    violations::record(&findings.violations);
+    findings.violation_count = findings.violation_count.max(findings.violations.len() as u64);
+    Ok(findings)
+}
+
 /// Runs a drill. With a `client` it submits evidence, and records its steps in `operation` if there is one.
 pub(crate) async fn execute(
     environment: &Environment,
@@ -89,7 +103,7 @@ pub(crate) async fn execute(
         environment,
         options,
         duration: scenario.duration(options.duration),
-        client: connect(&environment.data, None)?,
+        client: client.cloned().map_or_else(|| connect(&environment.data, None), Ok)?,
         progress,
         recorder: recorder.as_ref(),
         run: journal::new_run(),
@@ -270,11 +284,7 @@ impl DrillDriver<'_> {
             Scenario::Moves(unit, _) => moves::measure(context, unit)?,
             Scenario::RegionLoss { .. } => lost = region::measure(context).await?,
         }
-        let mut checker = Hook::start(environment, "checker", &environment.hooks.checker)?;
-        let mut findings: Findings =
-            checker.call(&CheckRequest { environment: environment.clone(), journal, lost }).await?;
-        violations::record(&findings.violations);
-        findings.violation_count = findings.violation_count.max(findings.violations.len() as u64);
+        let mut findings = check(environment, Some(journal), lost).await?;
         findings.notes.extend(workload.notes);
         findings.measurements.extend(workload.measurements);
         context.report.verification = findings;
@@ -330,6 +340,7 @@ impl Driver for Rollback<'_> {
     async fn undo(&mut self, _: &Step<DrillStep>, operation: &mut Operation) -> Result<(), Failure> {
         if let Some(Ok((Scenario::DcLoss(dc), ..))) =
             operation.spec.parse::<Drill>().as_ref().map(Scenario::from_params)
+            && faults::is_local(self.data)
         {
             faults::set_power(self.data, &dc, true)
                 .map_err(|e| Failure::because(format!("cannot power {dc} on"), &e))?;

@@ -7,7 +7,7 @@ use std::error::Error;
 use std::path::Path;
 
 use dujiang_api::platform::{KeyForm, KeySource, RouteRule};
-use dujiang_api::{AppId, DcId, Epoch, Revision, UnitId};
+use dujiang_api::{AppId, Epoch, HostId, Revision, UnitId};
 use dujiang_gateway::{Options, run};
 use dujiang_pki::Identity;
 use dujiang_routing::table::ApplicationRoute;
@@ -18,19 +18,19 @@ fn main() -> Result<(), Box<dyn Error>> {
     let [listen, instance, threads, dir] = &arguments[..] else {
         return Err("usage: serve LISTEN INSTANCE THREADS DIR".into());
     };
-    let dc = DcId::new("a")?;
+    let host = HostId::new("a")?;
     let application = AppId::new("shop")?;
     let key = KeySource::Header { name: "x-customer".to_owned(), form: KeyForm::Hash };
     let route = ApplicationRoute {
         routes: vec![RouteRule { prefix: "/".to_owned(), key }],
-        instances: BTreeMap::from([(dc.clone(), vec![instance.parse()?])]),
+        instances: BTreeMap::from([(host.clone(), vec![instance.parse()?])]),
     };
     let unit = |name: &str, slots: &str| -> Result<UnitRoute, Box<dyn Error>> {
         Ok(UnitRoute {
             unit: UnitId::new(name)?,
             application: application.clone(),
             epoch: Epoch(1),
-            home: dc.clone(),
+            home: host.clone(),
             mode: Mode::Forward,
             slots: vec![slots.parse()?],
         })
@@ -41,11 +41,13 @@ fn main() -> Result<(), Box<dyn Error>> {
         mesh: BTreeMap::new(),
         applications: BTreeMap::from([(application.clone(), route)]),
         dns: None,
+        revoked: [].into(),
+        backends: Vec::new(),
     };
     let cache = Path::new(dir).join("routing.json");
     std::fs::write(&cache, serde_json::to_vec(&table)?)?;
     let identity = Identity::from_file(&Path::new(dir).join("gateway.pem"))?;
-    let mut options = Options::new(dc, identity, cache);
+    let mut options = Options::new(host, identity, cache);
     options.listen = listen.parse()?;
     options.threads = threads.parse()?;
     Ok(run(options)?)

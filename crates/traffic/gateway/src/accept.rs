@@ -20,6 +20,9 @@ async fn serve(guard: ConnectionGuard, stream: TcpStream, client: Rc<ClientState
         // The header timeout also covers the handshake.
         match worker.tls.mesh.accept(stream).await {
             Ok((stream, peer)) => {
+                if let Some(host) = peer.name.host() {
+                    client.host.get_or_init(|| host.clone());
+                }
                 // Applications are treated as ordinary clients.
                 if peer.name.role() == Role::Gateway {
                     client.mark_gateway();

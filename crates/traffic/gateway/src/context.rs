@@ -53,7 +53,7 @@ impl Route {
     pub(crate) fn unit(&self) -> Option<&UnitView> {
         match self.target {
             Target::Unit(unit) => Some(&self.view.units[unit]),
-            Target::Application(_) => None,
+            Target::Application(_) | Target::Backend(_) => None,
         }
     }
 }
@@ -77,6 +77,9 @@ impl RequestContext<'_> {
         }
         let no_table = || problem::unavailable("This gateway has not received a routing table yet.");
         let view = self.worker.view().ok_or_else(no_table)?;
+        if self.client.host.get().is_some_and(|host| view.compiled.revoked.contains(host)) {
+            return Err(Problem::new(Code::Forbidden, "The caller's host was removed from the platform."));
+        }
         let target = view.target(request).map_err(problem::from_rejection)?;
         if self.client.is_gateway()
             && let Target::Unit(unit) = target
@@ -86,7 +89,7 @@ impl RequestContext<'_> {
                 Destination::Local => {}
                 Destination::Hold => return Err(problem::unavailable("The unit is moving.")),
                 Destination::Mesh { .. } => {
-                    return Err(problem::moved("The unit's home is another data center."));
+                    return Err(problem::moved("The unit's primary is on another host."));
                 }
             }
         }

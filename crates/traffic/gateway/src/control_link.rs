@@ -1,15 +1,16 @@
 //! The gateway's link to the control plane: watches the routing table and sends reports. Requests never wait for it.
 
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
-use dujiang_api::DcId;
+use dujiang_api::HostId;
 use dujiang_api::dns::DnsTable;
 use dujiang_api::error::chain;
 use dujiang_api::protocol::GatewayReportRequest;
 use dujiang_api::report::GatewayReport;
-use dujiang_client::{Client, Event, Method};
+use dujiang_client::{Client, Error, Event, Method};
 use dujiang_routing::{CompiledTable, Destination, RoutingTable};
+use dujiang_service::lock;
 use tokio::sync::watch;
 
 use crate::health::{HealthRegistry, probe};
@@ -19,7 +20,7 @@ use crate::{cache, cutover};
 
 /// State of the watch and report tasks.
 pub(crate) struct ControlLink {
-    pub(crate) dc: DcId,
+    pub(crate) host: HostId,
     pub(crate) control: Client,
     pub(crate) cache: PathBuf,
     /// Client for readiness probes.
@@ -42,15 +43,24 @@ impl ControlLink {
 
     /// Watches the routing table until cancelled.
     pub(crate) async fn watch(self: Arc<Self>) {
-        self.control.watch_forever("/v1/routing/watch", |event| self.apply(event)).await;
+        let received = Mutex::default();
+        self.control
+            .watch_forever("/v1/routing/watch?patches=true", |event| self.apply(event, &received))
+            .await;
     }
 
-    async fn apply(&self, event: Event) -> Result<(), dujiang_client::Error> {
-        if event.name == "table" {
-            let table = event.json()?;
-            if self.publish(&table) {
-                self.write_cache(table).await;
-            }
+    /// `received` is the last table of the stream, to which the next patch applies.
+    async fn apply(&self, event: Event, received: &Mutex<RoutingTable>) -> Result<(), Error> {
+        let table: RoutingTable = match event.name.as_str() {
+            "table" => event.json()?,
+            "patch" => std::mem::take(&mut *lock(received))
+                .patched(event.json()?)
+                .ok_or_else(|| Error::Stream("a patch does not match the routing table".to_owned()))?,
+            _ => return Ok(()),
+        };
+        lock(received).clone_from(&table);
+        if self.publish(&table) {
+            self.write_cache(table).await;
         }
         Ok(())
     }
@@ -64,7 +74,7 @@ impl ControlLink {
             }
             return false;
         }
-        let compiled = CompiledTable::new(table, &self.dc);
+        let compiled = CompiledTable::new(table, &self.host);
         let instances: Vec<_> =
             compiled.applications.iter().flat_map(|application| application.instances.clone()).collect();
         for address in self.health.set_instances(&instances) {
@@ -93,7 +103,7 @@ impl ControlLink {
 
     /// Reports to one server until cancelled. Every server gets reports, because any may become the leader.
     pub(crate) async fn report(self: Arc<Self>, server: Client) {
-        let path = format!("/v1/gateways/{}/report", self.dc);
+        let path = format!("/v1/gateways/{}/report", self.host);
         let mut failing = false;
         let mut changes = self.counts.report_trigger.subscribe();
         loop {
@@ -137,7 +147,8 @@ impl ControlLink {
             |counts: &UnitCounts| cutover::report(counts.shards.iter().map(|shard| &shard.cutover), now_us);
         let cutovers =
             counts.iter().filter_map(|(unit, counts)| Some((unit.clone(), stats(counts)?))).collect();
-        let requests = counts.iter().map(|(unit, counts)| (unit.clone(), counts.totals())).collect();
+        let requests = counts.iter().map(|(unit, counts)| (unit.clone(), counts.totals()));
+        let requests = requests.filter(|(_, totals)| totals.total > 0).collect();
         GatewayReport { table, in_flight, held, cutovers, requests }
     }
 }

@@ -3,7 +3,7 @@
 //! There is no timer per request. Each connection records its phase and start time, and a periodic sweep per
 //! thread enforces the timeouts.
 
-use std::cell::{Cell, RefCell};
+use std::cell::{Cell, OnceCell, RefCell};
 use std::io;
 use std::net::SocketAddr;
 use std::pin::Pin;
@@ -11,6 +11,7 @@ use std::rc::Rc;
 use std::task::{Context, Poll, Waker, ready};
 use std::time::{Duration, Instant};
 
+use dujiang_api::HostId;
 use dujiang_api::{Code, Problem};
 use dujiang_pki::PublicAcceptor;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, ReadBuf};
@@ -54,6 +55,8 @@ pub(crate) struct ClientState {
     pub(crate) peer: SocketAddr,
     /// True on the client port, where the peer has no platform identity.
     pub(crate) is_external: bool,
+    /// The peer's host, once the mesh handshake has completed.
+    pub(crate) host: OnceCell<HostId>,
     gateway: Cell<bool>,
     phase: Cell<Phase>,
     since: Cell<Instant>,
@@ -71,6 +74,7 @@ impl ClientState {
         Self {
             peer,
             is_external,
+            host: OnceCell::new(),
             gateway: Cell::new(false),
             // A new connection gets the header timeout, not the longer idle timeout.
             phase: Cell::new(Phase::Head),

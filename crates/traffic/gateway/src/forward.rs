@@ -52,6 +52,17 @@ impl RequestContext<'_> {
             Target::Application(application) => {
                 return self.via_instances(outgoing, &route, application, &mut in_flight).await;
             }
+            Target::Backend(backend) => {
+                let unreachable = "The external system cannot be reached.";
+                return Box::pin(self.via(
+                    outgoing,
+                    &route,
+                    &route.view.backends[backend],
+                    None,
+                    unreachable,
+                ))
+                .await;
+            }
             Target::Unit(unit) => &route.view.compiled.units[unit],
         };
         let Some(unit) = route.unit() else { return AttemptResult::Unknown("The route is not known.") };
@@ -66,16 +77,28 @@ impl RequestContext<'_> {
         in_flight = Some(self.worker.in_flight(&unit.shard));
         match &unit.mesh {
             None => self.via_instances(outgoing, &route, compiled.application, &mut in_flight).await,
-            Some(gateway) => match self.exchange(outgoing, &route, gateway).await {
-                Ok((head, connection, fully_sent)) => {
-                    self.handle_response(outgoing, gateway, head, connection, fully_sent, in_flight).await
-                }
-                Err(ForwardError::Unsent) => {
-                    AttemptResult::NotExecuted(problem::unavailable("The unit's home cannot be reached."))
-                }
-                Err(ForwardError::Sent(reason)) => AttemptResult::Unknown(reason),
-                Err(ForwardError::Payload(error)) => AttemptResult::Response(self.bad_payload(error)),
-            },
+            Some(gateway) => {
+                self.via(outgoing, &route, gateway, in_flight, "The unit's home cannot be reached.").await
+            }
+        }
+    }
+
+    /// Sends the request to one gateway or external system.
+    async fn via(
+        &mut self,
+        outgoing: &mut UpstreamRequest<'_>,
+        route: &Route,
+        target: &Rc<Upstream>,
+        in_flight: Option<InFlight>,
+        unreachable: &'static str,
+    ) -> AttemptResult {
+        match self.exchange(outgoing, route, target).await {
+            Ok((head, connection, fully_sent)) => {
+                self.handle_response(outgoing, target, head, connection, fully_sent, in_flight).await
+            }
+            Err(ForwardError::Unsent) => AttemptResult::NotExecuted(problem::unavailable(unreachable)),
+            Err(ForwardError::Sent(reason)) => AttemptResult::Unknown(reason),
+            Err(ForwardError::Payload(error)) => AttemptResult::Response(self.bad_payload(error)),
         }
     }
 
@@ -117,7 +140,11 @@ impl RequestContext<'_> {
         target: &Rc<Upstream>,
     ) -> Result<(ResponseHead, Connection, bool), ForwardError> {
         self.stats.upstream = Some(target.address);
-        let retryable = outgoing.request.is_retryable();
+        // An external system may ignore the idempotency key.
+        let retryable = match route.target {
+            Target::Backend(_) => outgoing.request.is_read(),
+            Target::Unit(_) | Target::Application(_) => outgoing.request.is_retryable(),
+        };
         if let Some(idle) = target.take_idle(!retryable) {
             self.worker.counts.upstream_reused.add(1);
             match self.exchange_over(idle, outgoing, route, target).await {

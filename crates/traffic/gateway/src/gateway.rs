@@ -96,13 +96,13 @@ impl Gateway {
             dns_table,
             counts: gateway.counts.clone(),
             health: health.clone(),
-            dc: options.dc.clone(),
+            host: options.host.clone(),
             cache: options.cache,
         });
         let (counts, metrics_table) = (gateway.counts.clone(), table_rx.clone());
         let metrics = Arc::new(Metrics { counts, health: health.clone(), table: metrics_table });
         let server = dns::Server {
-            local_dc: options.dc,
+            local_host: options.host,
             host: options.listen.ip(),
             dns_table: dns_table_rx,
             client: http_client(&options.identity, AllowedPeers::roles(&[Role::Gateway]))?,

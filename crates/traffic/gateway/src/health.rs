@@ -95,7 +95,7 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }
 
-/// Health of all instances of this data center.
+/// Health of all instances on this host.
 #[derive(Debug, Default)]
 pub(crate) struct HealthRegistry {
     instances: Mutex<HashMap<SocketAddr, Arc<Health>>>,

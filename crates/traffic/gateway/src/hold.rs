@@ -98,7 +98,7 @@ impl Hold {
         }
         let holds = match route.target {
             Target::Unit(unit) => route.view.compiled.units[unit].destination == Destination::Hold,
-            Target::Application(_) => false,
+            Target::Application(_) | Target::Backend(_) => false,
         };
         let delay = if holds { remaining } else { backoff(retry).min(remaining) };
         let changed = worker.changed.notified();

@@ -4,7 +4,7 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dujiang_api::DcId;
+use dujiang_api::HostId;
 use dujiang_pki::Identity;
 
 use crate::limits;
@@ -12,8 +12,8 @@ use crate::limits;
 /// Gateway configuration.
 #[derive(Debug, Clone)]
 pub struct Options {
-    /// The local data center.
-    pub dc: DcId,
+    /// The local host.
+    pub host: HostId,
     /// The gateway's mTLS identity.
     pub identity: Identity,
     /// Control server URLs, e.g. `https://127.0.1.1:7000`. The gateway reports to all and watches one.
@@ -101,10 +101,10 @@ impl Default for Limits {
 
 impl Options {
     /// Default options: ephemeral loopback ports, one thread, no control server and no access log.
-    pub fn new(dc: DcId, identity: Identity, cache: PathBuf) -> Self {
+    pub fn new(host: HostId, identity: Identity, cache: PathBuf) -> Self {
         let any = SocketAddr::from((Ipv4Addr::LOCALHOST, 0));
         Self {
-            dc,
+            host,
             identity,
             control: Vec::new(),
             listen: any,

@@ -135,7 +135,7 @@ impl RequestContext<'_> {
         }
         let unit = self.route.as_ref().and_then(|route| match route.target {
             Target::Unit(unit) => route.view.compiled.units.get(unit),
-            Target::Application(_) => None,
+            Target::Application(_) | Target::Backend(_) => None,
         });
         let entry = Entry {
             client: self.client.peer,

@@ -25,15 +25,16 @@ use crate::limits::{POOL_FRESH_MAX, POOL_IDLE_MAX, POOL_IDLE_PER_TARGET_MAX, REA
 use crate::payload::{Payload, PayloadError, PayloadStream};
 use crate::response_head::{ResponseError, ResponseHead, take_head};
 
-/// An authenticated stream: Unix domain socket or mTLS.
-type Transport = Either<UnixStream, Box<TlsStream<TcpStream>>>;
+/// A Unix domain socket, mutual TLS, or plain TCP to an external system.
+type Transport = Either<UnixStream, Either<Box<TlsStream<TcpStream>>, TcpStream>>;
 
-/// An instance or remote gateway, with this thread's connection pool.
+/// An instance, remote gateway or external system, with this thread's connection pool.
 pub(crate) struct Upstream {
     pub(crate) address: SocketAddr,
-    /// `None` for remote gateways, which are selected by the routing table alone.
+    /// `None` for remote gateways and external systems, which are selected by the routing table alone.
     pub(crate) health: Option<Arc<Health>>,
-    connector: Connector,
+    /// `None` for an external system.
+    connector: Option<Connector>,
     idle: RefCell<Vec<Idle>>,
 }
 
@@ -43,7 +44,11 @@ struct Idle {
 }
 
 impl Upstream {
-    pub(crate) fn new(address: SocketAddr, health: Option<Arc<Health>>, connector: Connector) -> Self {
+    pub(crate) fn new(
+        address: SocketAddr,
+        health: Option<Arc<Health>>,
+        connector: Option<Connector>,
+    ) -> Self {
         Self { address, health, connector, idle: RefCell::default() }
     }
 
@@ -62,7 +67,10 @@ impl Upstream {
         }
         let stream = TcpStream::connect(self.address).await?;
         stream.set_nodelay(true)?;
-        Ok(Either::Right(Box::new(self.connector.connect(self.address.ip(), stream).await?)))
+        Ok(Either::Right(match &self.connector {
+            Some(connector) => Either::Left(Box::new(connector.connect(self.address.ip(), stream).await?)),
+            None => Either::Right(stream),
+        }))
     }
 
     /// Takes a pooled connection that appears open; with `fresh`, only a recently used one.
@@ -120,7 +128,8 @@ impl Connection {
     fn is_quiet(&self) -> bool {
         let read = match &self.transport {
             Either::Left(stream) => stream.try_read(&mut [0]),
-            Either::Right(stream) => stream.get_ref().0.try_read(&mut [0]),
+            Either::Right(Either::Left(stream)) => stream.get_ref().0.try_read(&mut [0]),
+            Either::Right(Either::Right(stream)) => stream.try_read(&mut [0]),
         };
         matches!(read, Err(error) if error.kind() == io::ErrorKind::WouldBlock)
     }

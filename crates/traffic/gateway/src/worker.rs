@@ -76,7 +76,7 @@ pub(crate) struct Worker {
     connections_max: usize,
     all_counts: Arc<Counts>,
     health: Arc<HealthRegistry>,
-    targets: RefCell<HashMap<SocketAddr, Rc<Upstream>>>,
+    targets: RefCell<HashMap<(SocketAddr, UpstreamKind), Rc<Upstream>>>,
     clients: RefCell<HashMap<u64, Rc<ClientState>>>,
     next_client_id: Cell<u64>,
     /// Wakes the accept loops when a connection closes.
@@ -86,11 +86,19 @@ pub(crate) struct Worker {
     random: Cell<u64>,
 }
 
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum UpstreamKind {
+    Instance,
+    Gateway,
+    External,
+}
+
 /// The routing table joined with this thread's counters and pools.
 pub(crate) struct View {
     pub(crate) compiled: Arc<CompiledTable>,
     pub(crate) units: Vec<UnitView>,
     pub(crate) applications: Vec<ApplicationView>,
+    pub(crate) backends: Vec<Rc<Upstream>>,
 }
 
 pub(crate) struct UnitView {
@@ -211,7 +219,7 @@ impl Worker {
             shard.holding.store(unit.destination == Destination::Hold, Ordering::Relaxed);
             shard.cutover.record_route(unit.epoch, unit.destination != Destination::Hold, cutover::wall_us);
             let mesh = match unit.destination {
-                Destination::Mesh { address, .. } => Some(self.upstream(address, false)),
+                Destination::Mesh { address, .. } => Some(self.upstream(address, UpstreamKind::Gateway)),
                 Destination::Local | Destination::Hold => None,
             };
             let identity = format!("{HEADER_UNIT}: {}\r\n{HEADER_EPOCH}: {}\r\n", unit.unit, unit.epoch);
@@ -219,19 +227,29 @@ impl Worker {
         });
         let units = units.collect();
         let applications = compiled.applications.iter().map(|application| ApplicationView {
-            instances: application.instances.iter().map(|address| self.upstream(*address, true)).collect(),
+            instances: application
+                .instances
+                .iter()
+                .map(|address| self.upstream(*address, UpstreamKind::Instance))
+                .collect(),
             next: Cell::new(self.number),
         });
         let applications = applications.collect();
-        View { compiled, units, applications }
+        let backends =
+            compiled.backends.iter().map(|it| self.upstream(it.address, UpstreamKind::External)).collect();
+        View { compiled, units, applications, backends }
     }
 
-    fn upstream(&self, address: SocketAddr, instance: bool) -> Rc<Upstream> {
+    fn upstream(&self, address: SocketAddr, kind: UpstreamKind) -> Rc<Upstream> {
         let mut targets = self.targets.borrow_mut();
-        let connector = if instance { &self.tls.instances } else { &self.tls.gateways };
-        let health = || instance.then(|| self.health.get_or_insert(address));
-        let make = || Rc::new(Upstream::new(address, health(), connector.clone()));
-        targets.entry(address).or_insert_with(make).clone()
+        let connector = match kind {
+            UpstreamKind::Instance => Some(&self.tls.instances),
+            UpstreamKind::Gateway => Some(&self.tls.gateways),
+            UpstreamKind::External => None,
+        };
+        let health = || (kind == UpstreamKind::Instance).then(|| self.health.get_or_insert(address));
+        let make = || Rc::new(Upstream::new(address, health(), connector.cloned()));
+        targets.entry((address, kind)).or_insert_with(make).clone()
     }
 
     /// Tracks a new client connection until the guard is dropped.

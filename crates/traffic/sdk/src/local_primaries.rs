@@ -42,7 +42,7 @@ pub async fn local_primaries<A: Application>(
 async fn migrate_if_primary(unit: &Unit, migrations: &[Migration]) -> Result<Option<Epoch>, MigrationError> {
     let session = unit.pool.dedicated().await?;
     let epoch = primary_epoch(&session).await?;
-    if let Some(epoch) = epoch {
+    if let Some(epoch) = epoch.filter(|_| unit.is_writable()) {
         // No instance may have migrated the schema yet.
         migrate(&session, epoch, migrations).await?;
     }

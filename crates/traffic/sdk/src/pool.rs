@@ -11,7 +11,7 @@ use deadpool::managed::{
 };
 use dujiang_api::Code;
 use dujiang_api::units_file::LocalUnit;
-use dujiang_pki::PlatformSecret;
+use dujiang_pki::Keyring;
 use dujiang_pki::postgres::Tls;
 use dujiang_service::lock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
@@ -154,7 +154,7 @@ impl managed::Manager for SessionManager {
 }
 
 impl Pool {
-    pub(crate) fn new(entry: &LocalUnit, secret: &PlatformSecret, tls: Tls, application_name: &str) -> Self {
+    pub(crate) fn new(entry: &LocalUnit, secret: &Keyring, tls: Tls, application_name: &str) -> Self {
         let mut config = Config::new();
         config
             .host(&entry.host)

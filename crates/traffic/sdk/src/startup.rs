@@ -3,8 +3,10 @@
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
+use dujiang_api::units_file::UnitsFile;
 use dujiang_pki::postgres::Tls;
-use dujiang_pki::{Identity, PlatformSecret, SpiffeId};
+use dujiang_pki::{Identity, Keyring, SpiffeId};
+use dujiang_service::files::read_json;
 
 use crate::units::{Units, UnitsError};
 
@@ -15,7 +17,7 @@ pub struct Options {
     pub listen: SocketAddr,
     /// The units file.
     pub units: PathBuf,
-    /// File with the platform's secret.
+    /// File with the host's keyring, or with the platform's secret.
     pub secret: PathBuf,
     /// File with the instance's identity.
     pub identity: PathBuf,
@@ -67,8 +69,11 @@ pub(crate) fn open_units(
     identity: &Identity,
 ) -> Result<Units, StartError> {
     let unreadable = |source| StartError::Secret { path: secret.to_owned(), source };
-    let secret = PlatformSecret::read(secret).map_err(unreadable)?;
-    let dc = identity.name().dc().ok_or_else(|| StartError::NoDataCenter(identity.name().clone()))?;
+    let secret = Keyring::read(secret).map_err(unreadable)?;
+    // A user's read-only certificate names no data center.
+    let listed = || Some(read_json::<UnitsFile>(units).ok()??.dc);
+    let dc = identity.name().dc().cloned().or_else(listed);
+    let dc = &dc.ok_or_else(|| StartError::NoDataCenter(identity.name().clone()))?;
     // PostgreSQL requires the certificate's name to match the role.
     let role = identity.name().subject().unwrap_or(application);
     Ok(Units::open(units, secret, Tls::new(identity, dc)?, role, application)?)

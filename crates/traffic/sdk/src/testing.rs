@@ -16,7 +16,7 @@ use std::time::{Duration, Instant};
 use dujiang_api::{DcId, UnitId};
 use dujiang_pki::postgres::Tls;
 use dujiang_pki::testing::TestCa;
-use dujiang_pki::{AllowedPeers, Connector, PlatformSecret, Role, http_client};
+use dujiang_pki::{AllowedPeers, Connector, Keyring, Role, http_client};
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::{Pid, Uid, User};
 use sha2::Digest;
@@ -327,10 +327,10 @@ impl Postgres {
 }
 
 /// Writes the test platform's secret to `dir`.
-pub fn secret(dir: &Path) -> PlatformSecret {
+pub fn secret(dir: &Path) -> Keyring {
     let path = dir.join("secret");
     std::fs::write(&path, "a secret of the tests").unwrap();
-    PlatformSecret::read(&path).unwrap()
+    Keyring::read(&path).unwrap()
 }
 
 fn server(template: &Path, dir: &Path, name: &str) -> Server {

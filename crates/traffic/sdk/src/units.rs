@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
 use dujiang_api::units_file::{LocalUnit, UnitsFile};
 use dujiang_api::{Slot, UnitId};
-use dujiang_pki::PlatformSecret;
+use dujiang_pki::Keyring;
 use dujiang_pki::postgres::Tls;
 use dujiang_service::files::FileVersion;
 use dujiang_service::lock;
@@ -35,6 +35,11 @@ impl Unit {
     /// The unit's lowest slot, usable to address messages to it. `None` if it owns no slots.
     pub fn first_slot(&self) -> Option<Slot> {
         self.entry.slots.iter().map(|range| range.first).min()
+    }
+
+    /// Whether its sessions have the application's role, and not a read-only one.
+    pub(crate) fn is_writable(&self) -> bool {
+        self.entry.role == self.entry.application
     }
 
     /// Whether the units file names this data center as the home.
@@ -77,7 +82,7 @@ pub struct Units(Arc<Inner>);
 
 struct Inner {
     path: PathBuf,
-    secret: PlatformSecret,
+    secret: Keyring,
     tls: Tls,
     role: String,
     application_name: String,
@@ -97,10 +102,10 @@ struct Table {
 }
 
 impl Units {
-    /// Loads the units whose database role is `role`. `application_name` labels the sessions in PostgreSQL.
+    /// Loads the units of the application `role`. `application_name` labels the sessions in PostgreSQL.
     pub fn open(
         path: &Path,
-        secret: PlatformSecret,
+        secret: Keyring,
         tls: Tls,
         role: &str,
         application_name: &str,
@@ -131,7 +136,7 @@ impl Units {
         let text = std::fs::read(&inner.path).map_err(unreadable)?;
         let mut file: UnitsFile = serde_json::from_slice(&text)
             .map_err(|source| UnitsError::Malformed { path: inner.path.clone(), source })?;
-        file.units.retain(|entry| entry.role == inner.role);
+        file.units.retain(|entry| entry.application == inner.role);
         file.remote_units.retain(|entry| entry.application == inner.role);
         file.issuers.retain(|application, _| *application == inner.role);
         let before = self.table();
@@ -145,7 +150,12 @@ impl Units {
     }
 
     fn unit_of(&self, entry: LocalUnit) -> Unit {
-        let pool = Pool::new(&entry, &self.0.secret, self.0.tls.clone(), &self.0.application_name);
+        let pool = Pool::new(
+            &entry,
+            &self.0.secret.refreshed_for(&entry.unit),
+            self.0.tls.clone(),
+            &self.0.application_name,
+        );
         Unit { entry, pool, wake: Arc::default(), schema_error: OnceLock::new() }
     }
 
@@ -190,7 +200,7 @@ impl Units {
         self.table().verifier.clone()
     }
 
-    pub(crate) fn secret(&self) -> &PlatformSecret {
+    pub(crate) fn secret(&self) -> &Keyring {
         &self.0.secret
     }
 
@@ -265,7 +275,7 @@ mod tests {
         let path = dir.path().join("units.json");
         let secret = dir.path().join("secret");
         std::fs::write(&secret, "s").unwrap();
-        let secret = PlatformSecret::read(&secret).unwrap();
+        let secret = Keyring::read(&secret).unwrap();
         let identity = TestCa::default().identity("dc/a/application/shop");
         let tls = Tls::new(&identity, &"a".parse().unwrap()).unwrap();
         assert!(Units::open(&path, secret.clone(), tls.clone(), "shop", "test").is_err(), "no file yet");

@@ -4,15 +4,17 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::operation::Operation;
 use dujiang_api::report::{GatewayReport, ReplicaReport};
-use dujiang_api::unit::{BUFFERS_MB_DEFAULT, Durability, FailoverPolicy, Unit, UnitSpec};
-use dujiang_api::{AppId, DcId, Kind as _, Revision, SlotRange};
+use dujiang_api::unit::{
+    BUFFERS_MB_DEFAULT, Durability, FailoverPolicy, FailureDomain, Placement, Unit, UnitSpec,
+};
+use dujiang_api::{AppId, DcId, HostId, Kind as _, Revision, SlotRange};
 use dujiang_unit::controller::{Change, ControllerState, Observation, mark_stale};
 use jiff::Timestamp;
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 
-use crate::Options;
-use crate::topology::{DC_COUNT, Dc, dc_id, unit_id};
+use crate::topology::{DC_COUNT, Dc, dc_id, region_id, unit_id};
+use crate::{Options, Scenario};
 
 /// Revision increase of a restore.
 const RESTORE_GAP: u64 = 1_000;
@@ -65,17 +67,24 @@ fn record(rng: &mut ChaCha8Rng, unit: usize, options: &Options) -> Unit {
         Durability::Synchronous
     };
     let slots: SlotRange = format!("{unit}-{unit}").parse().unwrap_or_else(|_| unreachable!("a slot number"));
+    let is_regional = options.scenario == Scenario::Regions && durability == Durability::Synchronous;
     let spec = UnitSpec {
         application: AppId::new("app").unwrap_or_else(|_| unreachable!("a name")),
         home,
         replicas: (0..DC_COUNT).map(dc_id).collect(),
         slots: vec![slots],
         durability,
-        port: 5_401,
+        failure_domain: if is_regional { FailureDomain::Region } else { FailureDomain::DataCenter },
+        port: None,
         failover: FailoverPolicy::default(),
         buffers_mb: BUFFERS_MB_DEFAULT,
     };
-    let status = spec.initial_status(Timestamp::UNIX_EPOCH);
+    let placement = |dc| {
+        let host = HostId::new(dc_id(dc).as_str()).unwrap_or_else(|_| unreachable!("a name"));
+        (dc_id(dc), Placement { host, port: 5_401, region: region_id(dc), evicting: false })
+    };
+    let mut status = spec.initial_status(Timestamp::UNIX_EPOCH);
+    status.placement = (0..DC_COUNT).map(placement).collect();
     Unit::new(unit_id(unit).to_string(), spec, status).with_revision(Revision(unit as u64 + 1))
 }
 

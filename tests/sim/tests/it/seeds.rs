@@ -6,13 +6,14 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use dujiang_sim::{Options, Scenario, run, run_many};
 
 /// How many seeds each scenario runs.
-const COUNTS: [(Scenario, u64); 6] = [
+const COUNTS: [(Scenario, u64); 7] = [
     (Scenario::Calm, 200),
     (Scenario::Moves, 300),
     (Scenario::Crashes, 600),
     (Scenario::Partitions, 500),
     (Scenario::Everything, 600),
     (Scenario::Restored, 600),
+    (Scenario::Regions, 400),
 ];
 /// Distinct seeds over all scenarios, at least.
 const DISTINCT_MIN: u64 = 2_000;
@@ -93,6 +94,11 @@ fn everything() {
 #[ignore = "full: hundreds of simulator seeds"]
 fn restored() {
     check_scenario(Scenario::Restored);
+}
+
+#[test]
+fn regions() {
+    check_scenario(Scenario::Regions);
 }
 
 #[test]

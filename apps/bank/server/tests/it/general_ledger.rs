@@ -190,7 +190,7 @@ async fn aggregates_count_each_entry_once() {
 
     // The next day begins while this one is being closed.
     let holding = world.units[0].postgres.admin().await;
-    holding.batch_execute("BEGIN; LOCK TABLE closed_days IN SHARE MODE").await.unwrap();
+    holding.batch_execute("BEGIN; SELECT pg_advisory_xact_lock(1684826988, 7)").await.unwrap();
     cut_off(&world, day).await;
     wait_for("all steps are done", || async {
         let result = r#"SELECT FROM business_day WHERE closing @> '{"step": null}'"#;

@@ -7,7 +7,7 @@ use axum::http::HeaderMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use dujiang_api::ids::check_name;
-use dujiang_api::protocol::PlatformSecret;
+use dujiang_api::protocol::Secret;
 use dujiang_store::{Result, Store};
 use ring::hmac;
 
@@ -18,7 +18,7 @@ const COOKIE: &str = "dujiang_browser";
 /// Lifetime of a device cookie: 90 days.
 const LIFETIME_S: u32 = 90 * 24 * 60 * 60;
 
-fn key(secret: &PlatformSecret) -> hmac::Key {
+fn key(secret: &Secret) -> hmac::Key {
     hmac::Key::new(hmac::HMAC_SHA256, secret.0.as_bytes())
 }
 
@@ -27,7 +27,7 @@ fn signed_message(name: &str, user: &User) -> String {
 }
 
 /// The `Set-Cookie` value after a successful login.
-pub(crate) fn cookie(secret: &PlatformSecret, name: &str, user: &User) -> String {
+pub(crate) fn cookie(secret: &Secret, name: &str, user: &User) -> String {
     let signature = URL_SAFE_NO_PAD.encode(hmac::sign(&key(secret), signed_message(name, user).as_bytes()));
     set_cookie(COOKIE, &format!("{name}.{signature}"), "/v1/session", LIFETIME_S.into())
 }
@@ -35,7 +35,7 @@ pub(crate) fn cookie(secret: &PlatformSecret, name: &str, user: &User) -> String
 /// The user named by a valid device cookie in the request.
 pub(crate) async fn user_of(
     store: &dyn Store,
-    secret: &PlatformSecret,
+    secret: &Secret,
     headers: &HeaderMap,
 ) -> Result<Option<String>> {
     let Some((name, signature)) = cookie_of(headers, COOKIE).and_then(|cookie| cookie.split_once('.')) else {
@@ -63,7 +63,7 @@ mod tests {
     async fn device_cookie_is_bound_to_user() {
         let dir = tempfile::tempdir().unwrap();
         let store = RedbStore::open(&dir.path().join("store.redb")).await.unwrap();
-        let secret = PlatformSecret("a secret".to_owned());
+        let secret = Secret("a secret".to_owned());
         let user = |generation: u128| -> User {
             let record = json!({"display": "", "roles": [], "disabled": false, "password": "", "must_change": false,
                 "generation": Uuid::from_u128(generation), "created_at": "2026-01-01T00:00:00Z"});
@@ -72,7 +72,7 @@ mod tests {
         let stored = serde_json::to_vec(&user(1)).unwrap();
         let txn = Txn::new().put(users::key("li"), stored.clone()).put(users::key("wang"), stored);
         assert!(store.transact(txn).await.unwrap().committed().is_some());
-        let other = PlatformSecret("another".to_owned());
+        let other = Secret("another".to_owned());
         let valid = cookie(&secret, "li", &user(1));
         for (cookie, expected) in [
             (valid.clone(), Some("li")),

@@ -117,8 +117,10 @@ async fn fetch(app: &App, token: &str, path: &str, parameters: &Parameters) -> A
     let client =
         client.connect_timeout(CONNECT_TIMEOUT).timeout(TIMEOUT).build().map_err(ApiError::internal)?;
     let unavailable = |error: reqwest::Error| ApiError::new(Code::UnitUnavailable, chain(&error));
-    for dc in app.data_centers_nearest_first() {
-        let mut url = Url::parse(&dc.spec.gateway_url()).map_err(ApiError::internal)?;
+    let cache = app.cache();
+    for host in app.hosts_nearest_first() {
+        let Some(dc) = cache.datacenters.get(&host.spec.dc) else { continue };
+        let mut url = Url::parse(&host.spec.gateway_url(&dc.spec.gateway)).map_err(ApiError::internal)?;
         url.set_path(path);
         for (name, value) in parameters {
             url.query_pairs_mut().append_pair(name, value);

@@ -1,13 +1,11 @@
-//! `POST /v1/identities`: issues certificates to an agent for the processes of its data center.
-
-use std::net::IpAddr;
+//! `/v1/identities` and `/v1/keyring`: give an agent the certificates and database passwords of its own host.
 
 use axum::extract::{Extension, State};
 use dujiang_api::dns::DnsSpec;
-use dujiang_api::platform::DataCenterSpec;
-use dujiang_api::protocol::{Certificate, CertificatesReply, CertificatesRequest};
-use dujiang_api::{AppId, Code, DcId};
-use dujiang_pki::{Peer, Role, SpiffeId};
+use dujiang_api::host::HostSpec;
+use dujiang_api::protocol::{Certificate, CertificatesReply, CertificatesRequest, HostKeys};
+use dujiang_api::{AppId, Code, HostId};
+use dujiang_pki::{Keyring, Peer, Role, SpiffeId};
 
 use crate::body::Json;
 use crate::error::{ApiError, ApiResult};
@@ -16,7 +14,7 @@ use crate::state::App;
 /// Maximum number of certificates per request.
 const REQUESTS_MAX: usize = 64;
 
-/// Issues certificates for identities in the calling agent's data center.
+/// Issues certificates for identities on the calling agent's host.
 #[utoipa::path(post, path = "/v1/identities", tag = "identities", request_body = CertificatesRequest,
     responses((status = 200, body = CertificatesReply)))]
 pub(super) async fn issue(
@@ -27,18 +25,16 @@ pub(super) async fn issue(
     if body.requests.len() > REQUESTS_MAX {
         return Err(ApiError::invalid(format!("requests: at most {REQUESTS_MAX}")));
     }
-    let dc = peer
-        .name
-        .dc()
-        .ok_or_else(|| ApiError::new(Code::Forbidden, "the caller belongs to no data center"))?;
+    let (_, host) = host_of(&app, &peer)?;
     let mut certificates = Vec::new();
     for (number, request) in body.requests.iter().enumerate() {
         let name: SpiffeId = request.name.parse().map_err(|error| ApiError::invalid(format!("{error}")))?;
-        let addresses = authorize(&app, &peer, dc, &name)?;
+        authorize(&app, &peer, &host, &name)?;
         let trust = &app.trust;
         let store = name.role() == Role::Store;
         let ca = if store { &trust.store_ca } else { &trust.ca };
-        let signed = ca.sign_with_dns_names(&request.request, &name, &addresses, &dns_names(&app, &name));
+        let signed =
+            ca.sign_with_dns_names(&request.request, &name, &[host.address], &dns_names(&app, &name));
         let certificate =
             signed.map_err(|error| ApiError::invalid(format!("requests[{number}].request: {error}")))?;
         tracing::info!(%name, by = %peer.name, "certificate issued");
@@ -56,33 +52,49 @@ fn dns_names(app: &App, name: &SpiffeId) -> Vec<String> {
     cache.applications.values().flat_map(|record| &record.spec.dns).flat_map(DnsSpec::host_names).collect()
 }
 
-/// Checks that the agent may request the identity, and returns the IP addresses for its certificate.
-fn authorize(app: &App, peer: &Peer, dc: &DcId, name: &SpiffeId) -> ApiResult<Vec<IpAddr>> {
-    let deny = |reason: &str| Err(ApiError::new(Code::Forbidden, format!("{name}: {reason}")));
-    if name.platform() != peer.name.platform() || name.dc() != Some(dc) {
-        return deny(&format!("{} may only request certificates for its own data center", peer.name));
-    }
-    let cache = app.cache();
-    let Some(record) = cache.datacenters.get(dc) else {
-        return Err(ApiError::new(Code::NotFound, format!("data center {dc} does not exist")));
-    };
-    match name.role() {
-        Role::Agent | Role::Gateway | Role::Telemetry | Role::Postgres | Role::Store => {}
-        Role::Application => {
-            let application = name.subject().and_then(|name| AppId::new(name).ok());
-            let application = application.and_then(|name| cache.applications.get(&name));
-            if !application.is_some_and(|application| application.spec.data_centers.contains(dc)) {
-                return deny("the application does not run in this data center");
-            }
-        }
-        Role::Control | Role::Operator | Role::Joiner => {
-            return deny("agents cannot request certificates for this role");
-        }
-    }
-    Ok(addresses(&record.spec))
+/// Returns the passwords of the units with a replica on the calling agent's host.
+#[utoipa::path(get, path = "/v1/keyring", tag = "identities", responses((status = 200, body = HostKeys)))]
+pub(super) async fn keyring(
+    State(app): State<App>,
+    Extension(peer): Extension<Peer>,
+) -> ApiResult<axum::Json<HostKeys>> {
+    let ((host, _), cache) = (host_of(&app, &peer)?, app.cache());
+    let local = cache.units.iter().filter(|(_, unit)| unit.status.placement_on(&host).is_some());
+    let master = Keyring::new(app.trust.secret.0.as_bytes());
+    Ok(axum::Json(master.export(local.map(|(name, unit)| (name, &unit.spec.application)))))
 }
 
-/// The addresses on which a data center's processes listen.
-pub(super) fn addresses(dc: &DataCenterSpec) -> Vec<IpAddr> {
-    vec![dc.main_host(), dc.network.host(DataCenterSpec::HOST_APPS)]
+/// The existing host to which the peer's certificate belongs.
+fn host_of(app: &App, peer: &Peer) -> ApiResult<(HostId, HostSpec)> {
+    let name =
+        peer.name.host().ok_or_else(|| ApiError::new(Code::Forbidden, "the caller belongs to no host"))?;
+    let host = app
+        .cache()
+        .hosts
+        .get(name)
+        .map(|host| host.spec.clone())
+        .filter(|host| Some(&host.dc) == peer.name.dc());
+    Ok((name.clone(), host.ok_or_else(|| ApiError::not_found("Host", name.as_str()))?))
+}
+
+/// Checks that the agent of `host` may request the identity.
+fn authorize(app: &App, peer: &Peer, host: &HostSpec, name: &SpiffeId) -> ApiResult<()> {
+    let deny = |reason: &str| Err(ApiError::new(Code::Forbidden, format!("{name}: {reason}")));
+    if (name.platform(), name.dc(), name.host()) != (peer.name.platform(), peer.name.dc(), peer.name.host()) {
+        return deny(&format!("{} may only request certificates for its own host", peer.name));
+    }
+    match name.role() {
+        Role::Store if !host.control => deny("only a control host runs an etcd member"),
+        Role::Agent | Role::Gateway | Role::Telemetry | Role::Postgres | Role::Store => Ok(()),
+        Role::Application => {
+            let (cache, application) = (app.cache(), name.subject().and_then(|name| AppId::new(name).ok()));
+            match application.and_then(|name| cache.applications.get(&name)) {
+                Some(application) if application.spec.data_centers.contains(&host.dc) => Ok(()),
+                _ => deny("the application does not run in this data center"),
+            }
+        }
+        Role::Control | Role::Operator | Role::Joiner | Role::ReadOnly => {
+            deny("agents cannot request certificates for this role")
+        }
+    }
 }

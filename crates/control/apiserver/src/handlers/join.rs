@@ -1,22 +1,22 @@
-//! `/v1/tokens` and `/v1/join`: single-use tokens with which a new host becomes a data center's agent.
+//! `/v1/tokens` and `/v1/join`: single-use tokens with which a host obtains its credentials.
 
+use std::collections::BTreeMap;
 use std::iter;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use axum::extract::{Extension, Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use dujiang_api::host::HostSpec;
 use dujiang_api::join::{JoinToken, JoinTokenList, JoinTokenRequest, JoinTokenResponse};
 use dujiang_api::operation::Join;
-use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::protocol::{Certificate, JoinReply, JoinRequest};
-use dujiang_api::{Code, DcId, Revision, Scope};
+use dujiang_api::{Code, Kind as _, Revision, Scope};
 use dujiang_pki::{Peer, Role, SpiffeId};
 use dujiang_store::Txn;
 use jiff::Timestamp;
 use uuid::Uuid;
 
-use super::certificates::addresses;
 use crate::authz::UnauthorizedBody;
 use crate::body::Json;
 use crate::caller::{Caller, Operator};
@@ -43,32 +43,46 @@ pub(super) async fn create(
     Extension(caller): Extension<Caller>,
     body: UnauthorizedBody,
 ) -> ApiResult<Response> {
-    let scope =
-        |body: &JoinTokenRequest| Ok(Scope { data_centers: [body.dc.clone()].into(), ..Scope::default() });
+    let scope = |body: &JoinTokenRequest| {
+        Ok(Scope { target: Some(HostSpec::key(body.host.as_str())), ..Scope::default() })
+    };
     let body = body.authorize(&app, scope).await?;
     if body.ttl_s == 0 || body.ttl_s > TTL_S_MAX {
         return Err(ApiError::invalid(format!("ttl_s: must be between 1 and {TTL_S_MAX}")));
     }
     let _lock = app.write_lock.lock().await;
-    app.require::<DataCenterSpec>(body.dc.as_str()).await?;
+    let host = app.require::<HostSpec>(body.host.as_str()).await?.spec;
+    if host.control && !caller.has_certificate() {
+        let detail = "a control host receives the CA keys, so its token requires an operator certificate";
+        return Err(ApiError::new(Code::Forbidden, detail));
+    }
     let now = Timestamp::now();
     prune(&app, now).await?;
     let id = format!("t-{}", &Uuid::new_v4().simple().to_string()[..ID_LEN]);
     let lifetime = Duration::from_secs(body.ttl_s.into());
     let ca = &app.trust.ca;
-    let joiner = SpiffeId::joiner(ca.platform(), &body.dc, &id);
-    let joiner = joiner.map_err(ApiError::internal)?;
+    let joiner = SpiffeId::joiner(ca.platform(), &host.dc, &id);
+    let joiner = joiner.map_err(ApiError::internal)?.on(&body.host);
     let signed = ca.sign_for(&body.request, &joiner, &[], lifetime);
     let certificate = signed.map_err(|error| ApiError::invalid(format!("request: {error}")))?;
     let expires_at = now + lifetime;
     let mut approval = None;
     if approval_required(&app, &caller.name).await? {
-        approval =
-            Some(operations::submit(&app, &caller, &Join { dc: body.dc.clone(), token: id.clone() }).await?);
+        approval = Some(
+            operations::submit(&app, &caller, &Join { host: body.host.clone(), token: id.clone() }).await?,
+        );
     }
     let pending_approval = approval.as_ref().map(|submitted| submitted.response.operation.name().to_owned());
-    let (dc, created_by) = (body.dc, caller.name);
-    let token = JoinToken { id, dc, created_by, created_at: now, expires_at, pending_approval, used: None };
+    let (control, created_by) = (servers(&app, &host), caller.name);
+    let token = JoinToken {
+        id,
+        host: body.host,
+        created_by,
+        created_at: now,
+        expires_at,
+        pending_approval,
+        used: None,
+    };
     let txn = join_tokens::save(&token, Revision(0))?;
     if let Some(mut submitted) = approval {
         submitted.txn = txn;
@@ -76,19 +90,16 @@ pub(super) async fn create(
     } else {
         app.commit(txn).await?;
     }
-    tracing::warn!(token = token.id, dc = %token.dc, by = token.created_by, %expires_at, "join token created");
+    tracing::warn!(token = token.id, host = %token.host, by = token.created_by, %expires_at, "join token created");
     let certificate = Certificate { certificate, ca_certificate: ca.certificate().to_owned() };
-    let control = servers(&app, &token.dc);
     Ok((StatusCode::CREATED, axum::Json(JoinTokenResponse { token, certificate, control })).into_response())
 }
 
-/// URLs of this server and, in a replicated control plane, of those in the other data centers.
-fn servers(app: &App, joining: &DcId) -> Vec<String> {
+/// URLs of this server and of the other control hosts, except the joining one.
+fn servers(app: &App, joining: &HostSpec) -> Vec<String> {
     let cache = app.cache();
-    let others = cache.datacenters.iter().filter(|(dc, _)| app.store().is_shared() && *dc != joining);
-    let others = others
-        .map(|(_, data_center)| data_center.spec.control_address())
-        .filter(|other| *other != app.address);
+    let others = cache.control_hosts().filter(|host| app.store().is_shared() && *host != joining);
+    let others = others.map(HostSpec::control_address).filter(|other| *other != app.address);
     iter::once(app.address).chain(others).map(|address| format!("https://{address}")).collect()
 }
 
@@ -116,7 +127,7 @@ pub(super) async fn delete(
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Exchanges a join token for an agent certificate and the platform secret. Only the identical request can be
+/// Exchanges a join token for an agent certificate and, on a control host, the CA keys. Only the identical request can be
 /// repeated.
 #[utoipa::path(post, path = "/v1/join", tag = "identities", request_body = JoinRequest,
     responses((status = 200, body = JoinReply)))]
@@ -126,38 +137,44 @@ pub(super) async fn join(
     Json(body): Json<JoinRequest>,
 ) -> ApiResult<axum::Json<JoinReply>> {
     let forbidden = |reason: String| ApiError::new(Code::Forbidden, reason);
-    let presented = peer.name.subject().filter(|_| peer.name.role() == Role::Joiner).zip(peer.name.dc());
-    let (id, dc) = presented.ok_or_else(|| forbidden(format!("{} is not a join token", peer.name)))?;
-    let data_center = app.require::<DataCenterSpec>(dc.as_str()).await?.spec;
-    let Some(Stored { value: token, revision }) = codec::read(&**app.store(), &join_tokens::key(id)).await?
+    let presented = peer.name.subject().filter(|_| peer.name.role() == Role::Joiner).zip(peer.name.host());
+    let (id, name) = presented.ok_or_else(|| forbidden(format!("{} is not a join token", peer.name)))?;
+    let mut host = app.require::<HostSpec>(name.as_str()).await?;
+    let Some(Stored { value: token, revision }) =
+        codec::read::<JoinToken>(&**app.store(), &join_tokens::key(id)).await?
     else {
         return Err(forbidden(format!("token {id} does not exist; it may have been deleted")));
     };
+    // A host that was deleted and added again may be a control host now.
+    if host.metadata.created_at > Some(token.created_at) {
+        return Err(forbidden(format!("token {id} is for an earlier host named {name}")));
+    }
     let now = Timestamp::now();
-    let agent = SpiffeId::in_dc(peer.name.platform(), dc, Role::Agent);
+    let agent = SpiffeId::in_dc(peer.name.platform(), &host.spec.dc, Role::Agent).on(name);
     let ca = &app.trust.ca;
-    let signed = ca.sign(&body.request, &agent, &addresses(&data_center));
+    let signed = ca.sign(&body.request, &agent, &[host.spec.address]);
     let certificate = signed.map_err(|error| ApiError::invalid(format!("request: {error}")))?;
-    let usage = join_tokens::check(&token, dc, &body.request, now).map_err(forbidden)?;
+    let usage = join_tokens::check(&token, name, &body.request, now).map_err(forbidden)?;
     if usage == Usage::First {
         // Two agents must never manage the same databases.
-        if is_agent_reporting(&app, dc) {
-            let detail =
-                format!("the agent of {dc} is still running; stop it before another host replaces it");
+        if app.is_reporting(name) {
+            let detail = format!("the agent of {name} is still running; stop it before the host joins again");
             return Err(ApiError::new(Code::Rejected, detail));
         }
         // Commit before responding, so that the token works only once.
-        app.commit(join_tokens::save(&join_tokens::mark_used(token, &body.request, now), revision)?).await?;
+        let mut txn = join_tokens::save(&join_tokens::mark_used(token, &body.request, now), revision)?;
+        host.status.joined_at = Some(now);
+        txn.save(&host)?;
+        app.commit(txn).await?;
     }
     tracing::warn!(token = id, %agent, again = usage == Usage::Repeated, "host joined");
-    let certificate = Certificate { certificate, ca_certificate: ca.certificate().to_owned() };
-    Ok(axum::Json(JoinReply { certificate, secret: app.trust.secret.clone() }))
-}
-
-fn is_agent_reporting(app: &App, dc: &DcId) -> bool {
-    let fresh = Duration::from_millis(app.timing.fresh_ms);
-    let observed = app.observed();
-    observed.agents.get(dc).is_some_and(|seen| Instant::now().saturating_duration_since(seen.at) < fresh)
+    let cache = app.cache();
+    Ok(axum::Json(JoinReply {
+        certificate: Certificate { certificate, ca_certificate: ca.certificate().to_owned() },
+        members: cache.control_hosts().map(|member| (member.dc.clone(), member.address)).collect(),
+        files: if host.spec.control { app.trust.control_files.clone() } else { BTreeMap::new() },
+        host: host.spec,
+    }))
 }
 
 /// Deletes tokens past their retention, and enforces the limit.

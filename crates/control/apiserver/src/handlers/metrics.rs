@@ -28,6 +28,7 @@ pub(super) async fn get(State(app): State<App>) -> ApiResult<impl IntoResponse> 
     gauge("is_leader", "1 if this server is the leader", app.leader.term().is_some().into());
     gauge("records_unreadable", "Corrupt store records", status.unreadable.len() as u64);
     gauge("datacenters", "Number of data centers", status.agents.len() as u64);
+    gauge("hosts", "Number of hosts", status.hosts.len() as u64);
     gauge("applications", "Number of applications", app.cache().applications.len() as u64);
     gauge("units", "Number of units", status.units.len() as u64);
     gauge("operations", "Number of unfinished operations", status.operations.len() as u64);
@@ -37,8 +38,8 @@ pub(super) async fn get(State(app): State<App>) -> ApiResult<impl IntoResponse> 
         gauge("store_alarm", "1 if the store is full or nearly full", store.alarm.is_some().into());
     }
     let ages = Gauges::<f64>::default();
-    for (dc, agent) in &app.observed().agents {
-        ages.get_or_create(&vec![("name", dc.to_string())]).set(agent.at.elapsed().as_secs_f64());
+    for (host, agent) in &app.observed().agents {
+        ages.get_or_create(&vec![("name", host.to_string())]).set(agent.at.elapsed().as_secs_f64());
     }
     registry.register("agent_report_age_seconds", "Age of the agent's latest report", ages);
     unit_gauges(&mut registry, &status);

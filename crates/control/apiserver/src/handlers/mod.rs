@@ -5,6 +5,7 @@ mod app_reports;
 mod app_tokens;
 mod audit;
 mod certificates;
+mod databases;
 mod join;
 mod metrics;
 mod oidc;
@@ -21,6 +22,7 @@ mod watch;
 
 pub(crate) use app_reports::ReportCache;
 use dujiang_access::Action;
+pub(crate) use routing::RoutingEvents;
 use utoipa_axum::routes;
 
 use crate::openapi;
@@ -46,8 +48,10 @@ pub(crate) fn routes() -> Routes {
     all.add(Action::RoutingRead, routes!(routing::table));
     all.add(Action::RoutingRead, routes!(routing::watch));
     all.add(Action::AgentsReport, routes!(reports::agent));
+    all.add(Action::AgentsReport, routes!(reports::watch));
     all.add(Action::GatewaysReport, routes!(reports::gateway));
     all.add(Action::CertificatesIssue, routes!(certificates::issue));
+    all.add(Action::CertificatesIssue, routes!(certificates::keyring));
     all.add(Action::TokensRead, routes!(join::list));
     all.add_deferred(Action::TokensWrite, routes!(join::create));
     all.add(Action::TokensWrite, routes!(join::delete));
@@ -70,6 +74,9 @@ pub(crate) fn routes() -> Routes {
     all.add(Action::UsersWrite, routes!(users::reset));
     all.add_filtered(Action::AuditRead, routes!(audit::list));
     all.add(Action::AppTokensIssue, routes!(app_tokens::issue_app_token));
+    all.add(Action::DatabasesRead, routes!(databases::credentials));
+    all.add(Action::DatabasesRead, routes!(databases::losses));
+    all.add(Action::LogsRead, routes!(databases::responses));
     all.add(Action::ReportsRead, routes!(app_reports::get));
     all.add(Action::LogsRead, routes!(telemetry::logs));
     all.add(Action::LogsRead, routes!(telemetry::tail));

@@ -1,57 +1,62 @@
-//! Receives the reports of agents and gateways, and grants leases to primaries.
+//! Receives the reports of agents and gateways, grants leases to primaries, and serves the agents' watch.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
 
-use axum::extract::{Path, State};
+use axum::extract::{Extension, Path, State};
 use axum::http::StatusCode;
+use axum::response::Response;
 use dujiang_api::protocol::{AgentReply, AgentReport, GatewayReportRequest, Lease};
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{Code, DcId, Epoch, Revision, UnitId};
+use dujiang_api::{DcId, Epoch, HostId, Revision, UnitId};
+use dujiang_service::http::Disconnect;
 use futures_util::future::join_all;
 
+use crate::agent_feed::AgentFeed;
 use crate::body::Json;
+use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult};
 use crate::state::App;
+use crate::stream::{Closed, respond};
 
 /// Maximum length of an agent's session identifier.
 const SESSION_LEN_MAX: usize = 64;
 
 /// Records an agent's report and returns the granted leases.
-#[utoipa::path(post, path = "/v1/agents/{dc}/report", tag = "agents", params(("dc" = String, Path,)),
+#[utoipa::path(post, path = "/v1/agents/{host}/report", tag = "agents", params(("host" = String, Path,)),
     request_body = AgentReport, responses((status = 200, body = AgentReply)))]
 pub(super) async fn agent(
     State(app): State<App>,
-    Path(dc): Path<String>,
+    Path(host): Path<String>,
     Json(report): Json<AgentReport>,
 ) -> ApiResult<axum::Json<AgentReply>> {
-    let dc = known_data_center(&app, &dc)?;
+    let (host, dc) = known_host(&app, &host)?;
     if report.dc != dc {
         return Err(ApiError::invalid(format!("dc: the report is about {}, not {dc}", report.dc)));
     }
     if report.session.is_empty() || report.session.len() > SESSION_LEN_MAX {
         return Err(ApiError::invalid(format!("session: 1 to {SESSION_LEN_MAX} bytes")));
     }
-    let renew = report.renew.clone();
+    let (renew, units) = (report.renew.clone(), report.units.keys().cloned().collect());
     let term = app.leader.term();
-    let pending = |_| app.preflight().pending_for(&report, Instant::now());
+    let pending = |_| app.preflight().pending_for(&host, &report, Instant::now());
     let preflight = term.and_then(pending);
     // A reordered report is stale and renews no lease.
     let current = {
         let mut observed = app.observed();
-        let current = observed.agent(report, Instant::now());
+        let current = observed.agent(&host, report, Instant::now());
         if current {
-            observed.update_progress(&dc, &app.cache(), app.now_ms());
+            observed.update_progress(&host, &app.cache(), app.now_ms());
         }
         current
     };
     let mut leases = BTreeMap::new();
     if current {
-        app.wake.notify_one();
+        app.mark_reported(units);
         // Followers record reports but grant nothing. Grants run concurrently, so that no unit delays
         // another.
         let renewals = renew.into_iter().filter(|_| term.is_some());
-        let grants = renewals.map(|(unit, epoch)| grant(&app, term, &dc, unit, epoch));
+        let grants = renewals.map(|(unit, epoch)| grant(&app, term, &host, &dc, unit, epoch));
         for granted in join_all(grants).await {
             leases.extend(granted?);
         }
@@ -68,12 +73,15 @@ pub(super) async fn agent(
 async fn grant(
     app: &App,
     term: Option<Revision>,
+    host: &HostId,
     dc: &DcId,
     unit: UnitId,
     epoch: Epoch,
 ) -> ApiResult<Option<(UnitId, Lease)>> {
     let cache = app.cache();
-    let Some(watched) = cache.units.get(&unit) else { return Ok(None) };
+    let Some(watched) = cache.units.get(&unit).filter(|unit| unit.status.host_in(dc) == Some(host)) else {
+        return Ok(None);
+    };
     let cell = app.unit(&unit);
     if let Some(token) = cell.start_read() {
         let read = app.resources.get::<UnitSpec>(unit.as_str()).await?;
@@ -90,23 +98,45 @@ async fn grant(
     Ok(Some((unit, Lease { epoch, ttl_ms: app.leader.lease_ms(dc, app.timing.lease_ms) })))
 }
 
+/// Streams data centers, hosts, applications and units like `/v1/watch`, but status changes only for the host's own units.
+#[utoipa::path(get, path = "/v1/agents/{host}/watch", tag = "agents", params(("host" = String, Path,)),
+    responses((status = 200, body = Object, content_type = "text/event-stream")))]
+pub(super) async fn watch(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Extension(disconnect): Extension<Disconnect>,
+    Path(host): Path<String>,
+) -> ApiResult<Response> {
+    let mut events = app.extension::<AgentFeed>().subscribe(&**app.store(), &host).await?;
+    respond(&app, &caller, disconnect, |sender| async move {
+        loop {
+            tokio::select! {
+                event = events.recv() => sender.send(event.ok_or(Closed)?).await?,
+                () = sender.closed() => return Err(Closed),
+            }
+        }
+    })
+}
+
 /// Records a gateway's report.
-#[utoipa::path(post, path = "/v1/gateways/{dc}/report", tag = "gateways", params(("dc" = String, Path,)),
+#[utoipa::path(post, path = "/v1/gateways/{host}/report", tag = "gateways", params(("host" = String, Path,)),
     request_body = GatewayReportRequest, responses((status = 204)))]
 pub(super) async fn gateway(
     State(app): State<App>,
-    Path(dc): Path<String>,
+    Path(host): Path<String>,
     Json(request): Json<GatewayReportRequest>,
 ) -> ApiResult<StatusCode> {
-    let dc = known_data_center(&app, &dc)?;
-    app.observed().gateway(dc, request.report, Instant::now());
-    app.wake.notify_one();
+    let (host, _) = known_host(&app, &host)?;
+    let held = request.report.in_flight.keys().cloned().collect();
+    app.observed().gateway(host, request.report, Instant::now());
+    app.mark_reported(held);
     Ok(StatusCode::NO_CONTENT)
 }
 
-/// Only existing data centers may report, which bounds the observed state.
-fn known_data_center(app: &App, name: &str) -> ApiResult<DcId> {
-    let unknown = || ApiError::new(Code::NotFound, format!("data center {name:?} does not exist"));
-    let dc = DcId::new(name).map_err(|_| unknown())?;
-    if app.cache().datacenters.contains_key(&dc) { Ok(dc) } else { Err(unknown()) }
+/// A host's name and data center. Only existing hosts may report, which bounds the observed state.
+fn known_host(app: &App, name: &str) -> ApiResult<(HostId, DcId)> {
+    let known = |host| Some((app.cache().hosts.get(&host)?.spec.dc.clone(), host));
+    let (dc, host) =
+        HostId::new(name).ok().and_then(known).ok_or_else(|| ApiError::not_found("Host", name))?;
+    Ok((host, dc))
 }

@@ -1,14 +1,28 @@
 //! `/v1/routing`: serves and streams the routing table.
 
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
 use axum::Extension;
-use axum::extract::State;
+use axum::extract::{Query, State};
 use axum::response::Response;
+use bytes::Bytes;
+use dujiang_api::Revision;
 use dujiang_routing::RoutingTable;
 use dujiang_service::http::Disconnect;
+use dujiang_service::lock;
+use serde::Deserialize;
+use serde_json::json;
+use utoipa::IntoParams;
 
+use crate::caller::Caller;
 use crate::error::ApiResult;
 use crate::state::App;
-use crate::stream::{Closed, respond};
+use crate::stream::{Closed, encode, respond};
+
+/// Each gateway acknowledges each table. Spacing the events limits all gateways together to 1,000 per second.
+const SPACING_PER_GATEWAY: Duration = Duration::from_millis(1);
 
 /// Returns the current routing table.
 #[utoipa::path(get, path = "/v1/routing", tag = "gateways", responses((status = 200, body = RoutingTable)))]
@@ -17,20 +31,57 @@ pub(super) async fn table(State(app): State<App>) -> axum::Json<RoutingTable> {
     axum::Json(RoutingTable::clone(&table))
 }
 
+#[derive(Debug, Deserialize, IntoParams)]
+#[into_params(parameter_in = Query)]
+pub(super) struct WatchQuery {
+    /// Sends a `patch` event instead of a table if only the routes of units have changed.
+    #[serde(default)]
+    patches: bool,
+}
+
+/// The last encoded event of each base version, so that gateways at the same version share the work.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct RoutingEvents(Arc<Mutex<(Revision, EventsByBase)>>);
+
+type EventsByBase = BTreeMap<Option<Revision>, Bytes>;
+
+impl RoutingEvents {
+    fn encode(&self, base: Option<&RoutingTable>, table: &RoutingTable) -> Bytes {
+        let (version, events) = &mut *lock(&self.0);
+        if std::mem::replace(version, table.version) != table.version {
+            events.clear();
+        }
+        let event = || match base.and_then(|base| base.diff(table)) {
+            Some(patch) => encode("patch", Some(table.version), &json!(patch).to_string()),
+            None => encode("table", Some(table.version), &json!(table).to_string()),
+        };
+        events.entry(base.map(|base| base.version)).or_insert_with(event).clone()
+    }
+}
+
 /// Streams `table` events: one immediately, then one per change. A slow client skips intermediate versions.
-#[utoipa::path(get, path = "/v1/routing/watch", tag = "gateways", responses(
+#[utoipa::path(get, path = "/v1/routing/watch", tag = "gateways", params(WatchQuery), responses(
     (status = 200, body = Object, content_type = "text/event-stream")))]
 pub(super) async fn watch(
     State(app): State<App>,
+    Extension(caller): Extension<Caller>,
     Extension(disconnect): Extension<Disconnect>,
+    Query(query): Query<WatchQuery>,
 ) -> ApiResult<Response> {
-    let mut tables = app.table.subscribe();
-    respond(&app, disconnect, |sender| async move {
+    let (mut tables, events) = (app.table.subscribe(), app.extension::<RoutingEvents>().clone());
+    respond(&app, &caller, disconnect, |sender| async move {
+        let mut sent = None;
         loop {
             let table = tables.borrow_and_update().clone();
-            sender.send_json("table", Some(table.version), &*table).await?;
+            sender.send(events.encode(sent.as_deref(), &table)).await?;
+            let spacing = SPACING_PER_GATEWAY * u32::try_from(table.mesh.len()).unwrap_or(u32::MAX);
+            sent = query.patches.then_some(table);
+            let changed = async {
+                tokio::time::sleep(spacing).await;
+                tables.changed().await
+            };
             tokio::select! {
-                changed = tables.changed() => changed.map_err(|_| Closed)?,
+                changed = changed => changed.map_err(|_| Closed)?,
                 () = sender.closed() => return Err(Closed),
             }
         }

@@ -5,7 +5,6 @@ use std::time::Duration;
 use axum::Extension;
 use axum::extract::{Query, State};
 use axum::response::Response;
-use axum::response::sse::Event;
 use dujiang_api::operation::OperationSpec;
 use dujiang_api::status::Status;
 use dujiang_api::{Code, Kind as _};
@@ -15,7 +14,7 @@ use serde::Deserialize;
 use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult, store_unreachable};
 use crate::state::App;
-use crate::stream::{Closed, respond};
+use crate::stream::{Closed, encode, respond};
 use crate::visibility::{Visibility, owned_name};
 use crate::{authz, status};
 
@@ -73,6 +72,7 @@ fn status_for(app: &App, visibility: &Visibility) -> Status {
     let mut status = status::status(app);
     if matches!(visibility, Visibility::Scopes(scopes) if !scopes.is_empty()) {
         status.units.clear();
+        status.hosts.clear();
         status.agents.clear();
         status.gateways.clear();
         status.store = None;
@@ -98,7 +98,7 @@ pub(super) async fn watch_status(
     let (visibility, server) = (visibility(&app, &caller).await, app.clone());
     let mut snapshots = app.status_json.subscribe();
     app.status_wake.notify_one();
-    respond(&app, disconnect, |sender| async move {
+    respond(&app, &caller, disconnect, |sender| async move {
         loop {
             tokio::select! {
                 changed = snapshots.changed() => changed.map_err(|_| Closed)?,
@@ -106,7 +106,7 @@ pub(super) async fn watch_status(
             }
             let text = snapshots.borrow_and_update().clone();
             if visibility == Visibility::All {
-                sender.send(Event::default().event("status").data(text)).await?;
+                sender.send(encode("status", None, &text)).await?;
             } else {
                 sender.send_json("status", None, &status_for(&server, &visibility)).await?;
             }

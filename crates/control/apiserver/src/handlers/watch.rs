@@ -56,7 +56,7 @@ pub(super) async fn watch(
         Some(from) => (None, app.store().watch("", Revision(from.saturating_sub(1))).await?),
         None => filter.snapshot(&**app.store()).await.map(|(snapshot, watch)| (Some(snapshot), watch))?,
     };
-    respond(&app, disconnect, |sender| async move {
+    respond(&app, &caller, disconnect, |sender| async move {
         if let Some(snapshot) = snapshot {
             sender.send_json("snapshot", Some(snapshot.revision), &snapshot).await?;
         }

@@ -146,7 +146,7 @@ impl Workflow for JoinWorkflow {
     const EVIDENCE: bool = false;
 
     async fn admit(_: &mut Context, _: &Caller, params: &Join) -> ApiResult<Admission> {
-        let summary = format!("let a host join {} with the token {}", params.dc, params.token);
+        let summary = format!("let the host {} join with the token {}", params.host, params.token);
         Ok(Admission::new(summary).approval(APPROVAL_TTL))
     }
 

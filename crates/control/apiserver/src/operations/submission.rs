@@ -115,6 +115,16 @@ pub(super) async fn approve(
     Ok(response)
 }
 
+/// An operation that a running `parent` starts on behalf of its requester. The parent's authorization and approval cover it.
+pub fn child_operation(parent: &Operation, spec: OperationSpec, summary: &str) -> Operation {
+    let (name, now) = (generate_name(&spec.kind, &spec.target.name), Timestamp::now());
+    let summary = format!("{summary}, as part of {}", parent.name());
+    let mut operation =
+        dujiang_workflow::request(&name, spec.by(&parent.spec.requested_by), &summary, None, now);
+    (operation.metadata.uid, operation.metadata.created_at) = (Uuid::new_v4().to_string(), Some(now));
+    operation
+}
+
 /// Denies service accounts, whose token's creator could otherwise act as both requester and approver.
 pub fn require_person(caller: &Caller) -> ApiResult<()> {
     if caller.is_service_account() {

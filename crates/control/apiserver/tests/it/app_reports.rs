@@ -15,7 +15,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
-use crate::server::{TestServer, application, data_center, problem};
+use crate::server::{TestServer, application, data_center, host, problem};
 
 /// A server with an application, and listeners in place of its gateways.
 async fn with_gateways() -> (TestServer, Vec<TcpListener>) {
@@ -27,6 +27,7 @@ async fn with_gateways() -> (TestServer, Vec<TcpListener>) {
         dc_spec["spec"]["gateway"]["port"] = listener.local_addr().unwrap().port().into();
         dc_spec["spec"]["gateway"]["plain_http"] = true.into();
         server.put(&format!("/v1/datacenters/{name}"), &dc_spec).await;
+        server.put(&format!("/v1/hosts/{name}"), &host(name, &format!("127.0.{number}.1"), false)).await;
         listeners.push(listener);
     }
     let mut shop = application();

@@ -65,8 +65,11 @@ async fn chains_changes_denials_and_logins() {
         actual,
         [
             "tester resources.write datacenters/a done",
+            "tester resources.write hosts/a done",
             "tester resources.write datacenters/b done",
+            "tester resources.write hosts/b done",
             "tester resources.write datacenters/c done",
+            "tester resources.write hosts/c done",
             "tester resources.write applications/shop done",
             "tester users.write users/li done",
             "li sessions.create session done",
@@ -81,15 +84,15 @@ async fn chains_changes_denials_and_logins() {
             "tester datacenters.drain datacenters/x resource.not_found",
         ]
     );
-    let relabelled = &entries[7];
+    let relabelled = &entries[10];
     let mut expected = json!({"datacenters/a": {"metadata": entries[0].after["datacenters/a"]["metadata"]}});
     assert_eq!(relabelled.before, expected, "the unchanged spec is omitted");
     expected["datacenters/a"]["metadata"]["labels"] = json!({"owner": "li"});
     assert_eq!(relabelled.after, expected);
-    assert_eq!(entries[4].after["users/li"]["password"], "***");
+    assert_eq!(entries[7].after["users/li"]["password"], "***");
     let text = serde_json::to_string(&entries).unwrap();
     assert!(!text.contains("argon2"), "no hash leaves the store");
-    assert_eq!(entries[8].from, "127.0.0.1");
+    assert_eq!(entries[11].from, "127.0.0.1");
 
     let of_li: Value = server.get("/v1/audit?user=li&result=identity.forbidden").await;
     assert_eq!(of_li["items"].as_array().unwrap().len(), 1);

@@ -43,10 +43,7 @@ async fn adds_data_center_and_unit() {
     let command = run_script("resources", &[&format!("http://{console}"), PASSWORD]).await;
     let (_, join_command) = command.split_once(" && ").unwrap();
     let control = server.url("");
-    assert_eq!(
-        join_command.trim_end(),
-        format!("dujiang agent --dc chengdu-3 --control {control} --join chengdu-3.token")
-    );
+    assert_eq!(join_command.trim_end(), format!("dujiang join chengdu-3a.token --control {control}"));
     // The key generated in the browser makes a valid join token.
     let token = JoinToken::from_line(command.split('\'').nth(1).unwrap()).unwrap();
     assert_eq!(join(&server, &token, &SigningRequest::new().unwrap()).await.unwrap().status(), 200);

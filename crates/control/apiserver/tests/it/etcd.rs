@@ -14,7 +14,7 @@ use reqwest::Method;
 
 use crate::browser::signed_in;
 use crate::fleet::{dc, drain_of, operation, request_move, serving};
-use crate::server::{DEADLINE, TestServer, data_center, problem};
+use crate::server::{DEADLINE, TestServer, data_center, host, problem};
 use crate::sse::Reader;
 
 const PROGRAM: &str = "/usr/bin/etcd";
@@ -125,6 +125,7 @@ async fn recovers_from_etcd_outage() {
         }
     };
     tokio::time::timeout(DEADLINE, again).await.unwrap();
+    server.put("/v1/hosts/d", &host("d", "127.0.14.1", false)).await;
     // The watch may have been closed during the outage, and writes may recover before the cache does.
     let actual = async {
         loop {
@@ -180,6 +181,7 @@ async fn follower_forwards_session_writes() {
     first.kill();
     leader.wait_for_leadership().await;
     leader.put("/v1/datacenters/home", &data_center(0)).await;
+    leader.put("/v1/hosts/home", &host("home", "127.0.0.1", true)).await;
     leader.put("/v1/datacenters/b", &data_center(12)).await;
     let console = leader.open_console().await;
     let li = signed_in(&leader, console, "li", &["operator"]).await;

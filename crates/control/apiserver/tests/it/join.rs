@@ -15,10 +15,10 @@ use crate::server::{DEADLINE, TestServer, problem};
 
 const TTL_S: u32 = 600;
 
-/// Creates a join token for a data center.
-async fn token(server: &TestServer, dc: &str, ttl_s: u32) -> (StoredToken, JoinToken) {
+/// Creates a join token for a host.
+pub(crate) async fn token(server: &TestServer, host: &str, ttl_s: u32) -> (StoredToken, JoinToken) {
     let key = SigningRequest::new().unwrap();
-    let body = json!({"dc": dc, "ttl_s": ttl_s, "request": key.pem()});
+    let body = json!({"host": host, "ttl_s": ttl_s, "request": key.pem()});
     let response = server.request(Method::POST, "/v1/tokens").json(&body).send().await.unwrap();
     assert_eq!(response.status(), StatusCode::CREATED);
     let text = response.text().await.unwrap();
@@ -59,12 +59,12 @@ async fn tokens(server: &TestServer) -> Vec<StoredToken> {
 async fn token_joins_once() {
     let server = TestServer::with_platform().await;
     let (created, secret) = token(&server, "a", TTL_S).await;
-    assert_eq!((created.dc.as_str(), created.created_by.as_str(), &created.used), ("a", "tester", &None));
+    assert_eq!((created.host.as_str(), created.created_by.as_str(), &created.used), ("a", "tester", &None));
     assert_eq!(tokens(&server).await, std::slice::from_ref(&created));
 
     let key = SigningRequest::new().unwrap();
     let response: JoinReply = join(&server, &secret, &key).await.unwrap().json().await.unwrap();
-    assert_eq!(response.secret.0, "a secret");
+    assert_eq!(response.files["secret"].0, "a secret");
     let response = response.certificate;
     let agent = Bundle::from_response(&key, response.certificate, response.ca_certificate).unwrap();
     assert_eq!(agent.name().unwrap(), server.ca.name("dc/a/agent"));
@@ -155,7 +155,7 @@ async fn rejects_forged_tokens() {
 async fn token_permits_only_joining() {
     let server = TestServer::with_platform().await;
     let key = SigningRequest::new().unwrap();
-    let body = json!({"dc": "a", "ttl_s": TTL_S, "request": key.pem()});
+    let body = json!({"host": "a", "ttl_s": TTL_S, "request": key.pem()});
     let (_, secret) = token(&server, "a", TTL_S).await;
     for caller in ["dc/a/agent", "dc/a/gateway", "control", "dc/a/application/shop"] {
         let response =
@@ -185,10 +185,10 @@ async fn token_permits_only_joining() {
         assert_eq!(problem(response).await.code, Code::Forbidden, "{path}");
     }
     let invalid: [(Value, Code); 4] = [
-        (json!({"dc": "a", "ttl_s": 0, "request": key.pem()}), Code::RequestInvalid),
-        (json!({"dc": "a", "ttl_s": 700_000, "request": key.pem()}), Code::RequestInvalid),
-        (json!({"dc": "a", "ttl_s": TTL_S, "request": "nonsense"}), Code::RequestInvalid),
-        (json!({"dc": "z", "ttl_s": TTL_S, "request": key.pem()}), Code::NotFound),
+        (json!({"host": "a", "ttl_s": 0, "request": key.pem()}), Code::RequestInvalid),
+        (json!({"host": "a", "ttl_s": 700_000, "request": key.pem()}), Code::RequestInvalid),
+        (json!({"host": "a", "ttl_s": TTL_S, "request": "nonsense"}), Code::RequestInvalid),
+        (json!({"host": "z", "ttl_s": TTL_S, "request": key.pem()}), Code::NotFound),
     ];
     for (body, code) in invalid {
         let response = server.request(Method::POST, "/v1/tokens").json(&body).send().await.unwrap();

@@ -18,6 +18,7 @@ mod etcd;
 mod evidence;
 mod factors;
 mod fleet;
+mod hosts;
 mod incus;
 mod join;
 mod malformed;

@@ -15,7 +15,7 @@ async fn serves_every_documented_route() {
     let mut operations = 0;
     for (path, item) in document["paths"].as_object().unwrap() {
         for method in item.as_object().unwrap().keys() {
-            let path = path.replace("{kind}", "units").replace("{name}", "unit-9").replace("{dc}", "a");
+            let path = path.replace("{kind}", "units").replace("{name}", "unit-9").replace("{host}", "a");
             let name = method.to_uppercase();
             let mut request = server.request(Method::from_bytes(name.as_bytes()).unwrap(), &path);
             if name == "PUT" || name == "POST" {
@@ -37,7 +37,7 @@ async fn serves_every_documented_route() {
             }
         }
     }
-    assert_eq!(operations, 77);
+    assert_eq!(operations, 83);
 }
 
 #[tokio::test]

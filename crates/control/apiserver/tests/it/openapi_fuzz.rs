@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use axum::http::Uri;
 use axum::{Json, Router};
-use dujiang_api::platform::DataCenterSpec;
+use dujiang_api::host::HostSpec;
 use dujiang_pki::Identity;
 use dujiang_telemetry::{LONG_TERM_INTERVAL, Options};
 use jiff::{SignedDuration, Timestamp};
@@ -18,7 +18,7 @@ use tokio::net::TcpListener;
 use tokio::process::Command;
 
 use crate::browser::signed_in;
-use crate::server::{DEADLINE, TestServer, application, data_center, unit};
+use crate::server::{DEADLINE, TestServer, application, data_center, host, unit};
 
 /// No response may be a 500 or deviate from the documented status, media type or schema.
 const CHECKS: &str =
@@ -52,6 +52,8 @@ async fn populate(server: &mut TestServer) -> Vec<(&'static str, Value)> {
     a["spec"]["gateway"]["plain_http"] = true.into();
     for (name, dc_spec) in [("a", a), ("b", data_center(12)), ("c", data_center(13))] {
         server.put(&format!("/v1/datacenters/{name}"), &dc_spec).await;
+        let address = dc_spec["spec"]["network"].as_str().unwrap().replace("0/24", "1");
+        server.put(&format!("/v1/hosts/{name}"), &host(name, &address, false)).await;
     }
     let mut spare = application();
     spare["spec"]["port"] = 9_100.into();
@@ -89,8 +91,8 @@ async fn populate(server: &mut TestServer) -> Vec<(&'static str, Value)> {
 }
 
 /// Runs an echo server at the gateway's address.
-async fn fake_gateway(dc_spec: &DataCenterSpec) {
-    let listener = TcpListener::bind(dc_spec.gateway_address()).await.unwrap();
+async fn fake_gateway(host_spec: &HostSpec) {
+    let listener = TcpListener::bind(host_spec.socket(8080)).await.unwrap();
     let echo = Router::new().fallback(|uri: Uri| async move {
         Json(json!({"status": "ok", "summary": uri.to_string(), "notes": [], "tables": []}))
     });
@@ -98,15 +100,14 @@ async fn fake_gateway(dc_spec: &DataCenterSpec) {
 }
 
 /// Options for a real telemetry collector with Prometheus and Alertmanager.
-async fn collector_options(server: &TestServer, data: &Path, dc_spec: &DataCenterSpec) -> Options {
+async fn collector_options(server: &TestServer, data: &Path, host_spec: &HostSpec) -> Options {
     let dir = data.join("dc/a");
     std::fs::create_dir_all(&dir).unwrap();
-    let cache =
-        json!({"data_centers": [server.get("/v1/datacenters/a").await], "applications": [], "units": []});
+    let cache = json!({"data_centers": [server.get("/v1/datacenters/a").await], "hosts": [server.get("/v1/hosts/a").await], "applications": [], "units": []});
     std::fs::write(dir.join("resource-cache.json"), cache.to_string()).unwrap();
     let identity_file = data.join("telemetry.pem");
     let name = server.ca.name("dc/a/telemetry");
-    server.ca.ca().issue(&name, &[dc_spec.main_host()]).unwrap().write(&identity_file).unwrap();
+    server.ca.ca().issue(&name, &[host_spec.address]).unwrap().write(&identity_file).unwrap();
     Options {
         dc: name.dc().unwrap().clone(),
         data: data.to_owned(),
@@ -114,7 +115,7 @@ async fn collector_options(server: &TestServer, data: &Path, dc_spec: &DataCente
         identity_file,
         control: vec![server.address()],
         members: BTreeMap::new(),
-        listen: dc_spec.telemetry_address(),
+        listen: host_spec.telemetry_address(),
         long_term_interval: LONG_TERM_INTERVAL,
     }
 }
@@ -157,10 +158,10 @@ async fn responses_conform_to_openapi() {
         identity.write(&dir.path().join(file)).unwrap();
     }
     let mut names = populate(&mut server).await;
-    let dc_spec = server.get("/v1/datacenters/a").await["spec"].take();
-    let dc_spec: DataCenterSpec = serde_json::from_value(dc_spec).unwrap();
-    fake_gateway(&dc_spec).await;
-    let options = collector_options(&server, dir.path(), &dc_spec).await;
+    let host_spec = server.get("/v1/hosts/a").await["spec"].take();
+    let host_spec: HostSpec = serde_json::from_value(host_spec).unwrap();
+    fake_gateway(&host_spec).await;
+    let options = collector_options(&server, dir.path(), &host_spec).await;
     let mut run = None;
     // The collector shuts down when this future completes.
     let fuzzing = async {

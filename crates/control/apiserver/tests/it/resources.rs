@@ -185,7 +185,7 @@ async fn protects_referenced_resources() {
         let problem = problem(delete(path).await).await;
         assert!(problem.code == Code::Rejected && problem.detail.contains("unit-1"), "{path}: {problem}");
     }
-    for path in ["/v1/units/unit-1", "/v1/applications/shop", "/v1/datacenters/a"] {
+    for path in ["/v1/units/unit-1", "/v1/applications/shop", "/v1/hosts/a", "/v1/datacenters/a"] {
         assert_eq!(delete(path).await.status(), StatusCode::NO_CONTENT, "{path}");
     }
     assert_eq!(problem(delete("/v1/datacenters/a").await).await.code, Code::NotFound);

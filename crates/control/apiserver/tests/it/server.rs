@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use dujiang_api::Problem;
-use dujiang_api::protocol::PlatformSecret;
+use dujiang_api::protocol::Secret;
 use dujiang_apiserver::{Extensions, Server, Trust};
 use dujiang_evidence::{SignatureAlgorithm, Signer};
 use dujiang_failover::Signing;
@@ -112,6 +112,7 @@ impl TestServer {
     pub(crate) async fn make_platform(&self) {
         for (name, number) in [("a", 11), ("b", 12), ("c", 13)] {
             self.put(&format!("/v1/datacenters/{name}"), &data_center(number)).await;
+            self.put(&format!("/v1/hosts/{name}"), &host(name, &format!("127.0.{number}.1"), true)).await;
         }
         self.put("/v1/applications/shop", &application()).await;
         self.wait_for_application().await;
@@ -157,7 +158,7 @@ impl TestServer {
         dujiang_billing::register(&mut extensions);
         (self.extend)(&mut extensions);
         let (ca, store_ca) = (self.ca.ca(), self.store_ca.ca());
-        let secret = PlatformSecret("a secret".to_owned());
+        let secret = Secret("a secret".to_owned());
         let trust = Trust {
             identity: self.ca.identity("control"),
             ca,
@@ -166,6 +167,7 @@ impl TestServer {
                 dujiang_pki::TokenIssuer::generate("urn:dujiang:test".to_owned()).unwrap(),
             ),
             secret,
+            control_files: [("secret".to_owned(), Secret("a secret".to_owned()))].into(),
             oidc_file: self.oidc_file.clone(),
             access_file: self.access_file.clone(),
         };
@@ -255,11 +257,13 @@ impl TestServer {
     pub(crate) fn request(&self, method: Method, path: &str) -> RequestBuilder {
         let words: Vec<&str> = path.split('/').collect();
         match words.as_slice() {
-            ["", "v1", "agents", dc, "report"] => self.request_as(&format!("dc/{dc}/agent"), method, path),
+            ["", "v1", "agents", dc, "report" | "watch"] => {
+                self.request_as(&format!("dc/{dc}/agent"), method, path)
+            }
             ["", "v1", "gateways", dc, "report"] => {
                 self.request_as(&format!("dc/{dc}/gateway"), method, path)
             }
-            ["", "v1", "identities"] => self.request_as("dc/a/agent", method, path),
+            ["", "v1", "identities" | "keyring"] => self.request_as("dc/a/agent", method, path),
             ["", "v1", "join"] => self.request_as("dc/a/joiner/t-1", method, path),
             _ => self.client.request(method, self.url(path)),
         }
@@ -327,6 +331,10 @@ pub(crate) async fn problem(response: Response) -> Problem {
 pub(crate) fn data_center(number: u8) -> Value {
     json!({"spec": {"region": "r", "network": format!("127.0.{number}.0/24"),
         "gateway": {"port": 8080, "threads": 1}}})
+}
+
+pub(crate) fn host(dc: &str, address: &str, control: bool) -> Value {
+    json!({"spec": {"dc": dc, "address": address, "control": control}})
 }
 
 pub(crate) fn application() -> Value {

@@ -17,7 +17,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpListener;
 
 use crate::browser::signed_in;
-use crate::server::{TestServer, problem};
+use crate::server::{TestServer, host, problem};
 
 /// Media type of queries that are too long for a URL.
 const FORM: &str = "application/x-www-form-urlencoded";
@@ -56,6 +56,7 @@ async fn proxies_authorized_queries() {
     for (dc, index) in [("a", 0), ("b", 1)] {
         let spec = json!({"region": "r", "network": format!("{}.0/24", network(index)), "gateway": {"port": 8080, "threads": 1}});
         server.put(&format!("/v1/datacenters/{dc}"), &json!({"spec": spec})).await;
+        server.put(&format!("/v1/hosts/{dc}"), &host(dc, &format!("{}.1", network(index)), false)).await;
     }
     let unavailable = server.request(Method::GET, "/api/v1/labels").send().await.unwrap();
     assert_eq!(problem(unavailable).await.code, Code::MetricsUnavailable);

@@ -3,7 +3,7 @@
 use dujiang_access::Action;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState, Params, Target, WorkflowInfo};
 use dujiang_api::unit::{LastFailover, UnitSpec};
-use dujiang_api::{Code, Epoch};
+use dujiang_api::{Code, Epoch, HostId};
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, ServerDriver, Workflow};
@@ -16,7 +16,7 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::fleet::{Fleet, UNIT, dc, drain_of, operation, operations, request_move, serving};
-use crate::server::{TestServer, data_center, problem};
+use crate::server::{TestServer, data_center, host, problem};
 use crate::tenants::make_cloud;
 
 /// The workflows whose steps act on Incus, which `incus.rs` tests.
@@ -48,7 +48,9 @@ impl Case {
             }
             "force-promote" => {
                 fleet.alive = [dc("b")].into();
-                let is_stale = |name| app.age_ms(app.observed().agents[&dc(name)].at) > app.timing.fresh_ms;
+                let is_stale = |name| {
+                    app.age_ms(app.observed().agents[&HostId::from(&dc(name))].at) > app.timing.fresh_ms
+                };
                 fleet.until(&server, "unreachable", |_| is_stale("a") && is_stale("c")).await;
                 (json!({"unit": UNIT, "to": "b"}), home)
             }
@@ -67,6 +69,14 @@ impl Case {
             "undrain" => {
                 server.request(Method::POST, "/v1/operations").json(&drain_of("a")).send().await.unwrap();
                 (json!({"dc": "a"}), ("datacenters/a", "/status/drained"))
+            }
+            "cordon-host" => (json!({"host": "a"}), ("hosts/a", "/status/phase")),
+            // A rolled back drain leaves its host cordoned.
+            "drain-host" | "uncordon-host" => {
+                server.put("/v1/hosts/a2", &host("a", "127.0.11.2", false)).await;
+                let cordon = json!({"type": "cordon-host", "params": {"host": "a2"}});
+                server.request(Method::POST, "/v1/operations").json(&cordon).send().await.unwrap();
+                (json!({"host": "a2"}), ("hosts/a2", "/status/phase"))
             }
             "delete" => {
                 server.put("/v1/datacenters/d", &data_center(14)).await;
@@ -94,10 +104,10 @@ impl Case {
                 (json!({"user": "li", "change": {"to": "delete"}}), ("users/li", ""))
             }
             "join" => {
-                let token = json!({"id": "t-1", "dc": "a", "created_by": "li", "created_at": now, "expires_at": now,
+                let token = json!({"id": "t-1", "host": "a", "created_by": "li", "created_at": now, "expires_at": now,
                     "pending_approval": "op-1"});
                 app.commit(Txn::new().put("tokens/t-1", token.to_string())).await.unwrap();
-                (json!({"dc": "a", "token": "t-1"}), ("tokens/t-1", "/pending_approval"))
+                (json!({"host": "a", "token": "t-1"}), ("tokens/t-1", "/pending_approval"))
             }
             _ => panic!("add a test case for the workflow {kind}"),
         };

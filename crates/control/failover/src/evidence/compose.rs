@@ -6,7 +6,7 @@ use dujiang_api::operation::{
     Failover, ForcePromote, Move, Operation, OperationEvent, OperationState, SuspendSync,
 };
 use dujiang_api::report::CutoverStats;
-use dujiang_api::{DcId, Epoch};
+use dujiang_api::{DcId, Epoch, HostId};
 use dujiang_apiserver::transitions::Transition;
 use dujiang_evidence::{FORMAT, Kind, Layer, Outcome, Report, Requests, TimelineEvent, UnitReport, Verdict};
 use dujiang_unit::safety::Rule;
@@ -19,7 +19,7 @@ pub(crate) struct Observations {
     pub(crate) last_home_report: Option<Timestamp>,
     pub(crate) transitions: Vec<Transition>,
     /// Statistics of the final epoch, by gateway.
-    pub(crate) cutovers: BTreeMap<DcId, CutoverStats>,
+    pub(crate) cutovers: BTreeMap<HostId, CutoverStats>,
     pub(crate) from: Option<DcId>,
     pub(crate) to: Option<DcId>,
 }
@@ -229,7 +229,7 @@ fn recovery(kind: Kind, started_at: Timestamp, timeline: &[TimelineEvent]) -> BT
     ends.map(|(layer, at)| (layer, ms_between(since, at))).collect()
 }
 
-fn requests(cutovers: &BTreeMap<DcId, CutoverStats>) -> Option<Requests> {
+fn requests(cutovers: &BTreeMap<HostId, CutoverStats>) -> Option<Requests> {
     #[expect(clippy::cast_precision_loss, reason = "holds last seconds")]
     let longest_hold_ms = cutovers.values().map(|stats| stats.longest_hold_us).max()? as f64 / 1000.0;
     Some(Requests {
@@ -297,7 +297,7 @@ mod tests {
                 longest_hold_us: 250_000,
                 failed: 1,
             };
-            (dc(dc_), stats)
+            ((&dc(dc_)).into(), stats)
         };
         Observations {
             last_home_report: None,

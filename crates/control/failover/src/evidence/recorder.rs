@@ -103,8 +103,9 @@ impl Recorder {
 
 /// When the old home last reported before a failover. Unknown once it has reported again.
 fn last_home_report(app: &App, operation: &Operation) -> Option<Timestamp> {
-    let Failover { from, .. } = operation.spec.parse()?;
-    let at = Timestamp::now() - app.observed().agents.get(&from)?.at.elapsed();
+    let Failover { unit, from } = operation.spec.parse()?;
+    let host = app.cache().units.get(&unit)?.status.host_in(&from)?.clone();
+    let at = Timestamp::now() - app.observed().agents.get(&host)?.at.elapsed();
     (at <= operation.status.events.first()?.at).then_some(at)
 }
 
@@ -124,9 +125,9 @@ async fn record(app: &App, id: &OperationId, last_report: Option<Timestamp>) -> 
         facts.last_home_report = last_report.or_else(|| last_home_report(app, &operation));
         let observed = app.observed();
         facts.transitions = observed.transitions.of(&id);
-        for (dc, gateway) in &observed.gateways {
+        for (host, gateway) in &observed.gateways {
             let stats = gateway.report.cutovers.get(&id).filter(|stats| Some(stats.epoch) == epoch);
-            facts.cutovers.extend(stats.map(|stats| (dc.clone(), stats.clone())));
+            facts.cutovers.extend(stats.map(|stats| (host.clone(), stats.clone())));
         }
     }
     archive::append(app, compose::report(&operation, facts, Timestamp::now())).await?;

@@ -64,7 +64,7 @@ impl Workflow for ForcePromoteWorkflow {
 
 /// Checks that the promotion must be forced, and estimates the data that it may lose.
 fn assess(app: &App, unit: &Unit, ForcePromote { unit: id, to }: &ForcePromote) -> ApiResult<Admission> {
-    let observed = ObservedState::of(app, id);
+    let observed = ObservedState::of(app, unit);
     let view = observed.view(unit, None);
     let reason = check_force_promote(&view, to).map_err(rejected)?;
     let mut loss = potential_data_loss(&view, &app.observed().progress(id), to, reason.clone());

@@ -1,8 +1,10 @@
 //! The workflows of the failover service, one per module.
 
 mod allow_failover;
+mod cordon;
 mod cutover;
 mod drain;
+mod drain_host;
 mod drill;
 mod failover;
 mod force_promote;
@@ -14,6 +16,9 @@ pub(crate) fn register(workflows: &mut dujiang_apiserver::operations::Workflows)
     workflows.register::<allow_failover::AllowFailoverWorkflow>();
     workflows.register::<drain::DrainWorkflow>();
     workflows.register::<drain::UndrainWorkflow>();
+    workflows.register::<cordon::CordonWorkflow>();
+    workflows.register::<cordon::UncordonWorkflow>();
+    workflows.register::<drain_host::DrainHostWorkflow>();
     workflows.register::<drill::DrillWorkflow>();
     workflows.register::<failover::FailoverWorkflow>();
     workflows.register::<force_promote::ForcePromoteWorkflow>();

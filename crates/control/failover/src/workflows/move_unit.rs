@@ -30,7 +30,7 @@ impl Workflow for MoveWorkflow {
         let Move { unit: id, to } = params;
         let unit = ctx.app.require::<UnitSpec>(id.as_str()).await?;
         check_exclusive(ctx, id, Move::TYPE, &[])?;
-        if let Some(rejection) = move_rejection(&ObservedState::of(&ctx.app, id).view(&unit, None), to) {
+        if let Some(rejection) = move_rejection(&ObservedState::of(&ctx.app, &unit).view(&unit, None), to) {
             return Err(rejected(rejection));
         }
         let preapproved = caller.has_certificate() && ctx.active.iter().any(|other| is_move_drill(other, id));
@@ -54,8 +54,7 @@ impl Workflow for MoveWorkflow {
             return Ok(Progress::Waiting);
         }
         let mut state = ctx.app.unit(&params.unit).controller_state();
-        let decision =
-            decide(&ObservedState::of(&ctx.app, &params.unit).view(&unit, Some(operation)), &mut state);
+        let decision = decide(&ObservedState::of(&ctx.app, &unit).view(&unit, Some(operation)), &mut state);
         // Any other transition takes precedence and is left to the controller.
         let Decision::Change(change) = decision else { return Ok(Progress::Waiting) };
         let Some(effect) = change.operations.iter().find(|effect| effect.id.as_str() == operation.name())

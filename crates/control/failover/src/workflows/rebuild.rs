@@ -58,5 +58,5 @@ fn check(
         let detail = format!("{id} has no replica in {dc}; `dujiang status` lists its replicas");
         return Err(ApiError::new(Code::NotFound, detail));
     }
-    request_rebuild(&ObservedState::of(app, id).view(unit, None), dc).map_err(rejected)
+    request_rebuild(&ObservedState::of(app, unit).view(unit, None), dc).map_err(rejected)
 }

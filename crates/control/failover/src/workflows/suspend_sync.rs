@@ -2,7 +2,6 @@
 
 use async_trait::async_trait;
 use dujiang_access::Action;
-use dujiang_api::UnitId;
 use dujiang_api::operation::{Failover, ForcePromote, Operation, Params as _, SuspendSync};
 use dujiang_api::rpo::{PotentialDataLoss, ReplicationLag};
 use dujiang_api::unit::{Unit, UnitSpec};
@@ -31,7 +30,7 @@ impl Workflow for SuspendSyncWorkflow {
         require_person(caller)?;
         let unit = ctx.app.require::<UnitSpec>(params.unit.as_str()).await?;
         check_exclusive(ctx, &params.unit, SuspendSync::TYPE, &[Failover::TYPE, ForcePromote::TYPE])?;
-        assess(&ctx.app, &params.unit, &unit)
+        assess(&ctx.app, &unit)
     }
 
     async fn run(
@@ -41,7 +40,7 @@ impl Workflow for SuspendSyncWorkflow {
         operation: &mut Operation,
     ) -> ApiResult<Progress> {
         let mut unit = ctx.lock_unit(&params.unit).await?;
-        let risk = assess(&ctx.app, &params.unit, &unit)?;
+        let risk = assess(&ctx.app, &unit)?;
         unit.status = suspend_sync(&unit);
         operation.status.events.push(waiver_event("suspended", unit.status.reason.clone(), &unit, &risk));
         ctx.txn.save(&unit)?;
@@ -50,8 +49,8 @@ impl Workflow for SuspendSyncWorkflow {
 }
 
 /// Checks that commits are blocked. No data is missing yet; the risk applies to future commits.
-fn assess(app: &App, id: &UnitId, unit: &Unit) -> ApiResult<Admission> {
-    let reason = check_suspend_sync(&ObservedState::of(app, id).view(unit, None)).map_err(rejected)?;
+fn assess(app: &App, unit: &Unit) -> ApiResult<Admission> {
+    let reason = check_suspend_sync(&ObservedState::of(app, unit).view(unit, None)).map_err(rejected)?;
     let to = unit.status.home.clone();
     let summary = format!("{reason}; until a standby streams again, losing {to} loses acknowledged commits");
     Ok(waiver(

@@ -48,6 +48,7 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         | Action::ReadinessRead
         | Action::EvidenceRead => !role.is_tenant_role(),
         Action::ReportsRead => !role.is_tenant_role() && role != Role::ApplicationTeam,
+        Action::DatabasesRead => matches!(role, Role::Operator | Role::Auditor),
         Action::LogsRead => matches!(role, Role::Operator | Role::ApplicationTeam | Role::Auditor),
         Action::ResourcesWrite | Action::ResourcesDelete => {
             role == Role::Administrator || role == Role::ApplicationTeam && kind == "applications"
@@ -70,6 +71,7 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         | Action::UnitsAllowFailover
         | Action::UnitsRebuild
         | Action::DataCentersDrain
+        | Action::HostsDrain
         | Action::AlertsSilence
         | Action::PreflightChecksCreate
         | Action::EvidenceCreate

@@ -6,13 +6,14 @@ use crate::app_report::ReportsSpec;
 use crate::auth::AuthSpec;
 use crate::dns::DnsSpec;
 use crate::hooks::HooksSpec;
+use crate::host::HostSpec;
 use crate::platform::{Application, ApplicationSpec, DataCenterSpec, Empty, KeyForm, KeySource, RouteRule};
 use crate::telemetry::Slo;
 use crate::unit::UnitSpec;
 use crate::validation::{join, suggestion};
 use crate::{AccessClass, FieldErrors, Kind, Reference, ResourceSet};
 
-/// Instances per data center: enough for one host, and bounds the routing table.
+/// Instances per host; bounds the routing table.
 const INSTANCES_MAX: u64 = 64;
 /// Bounds the gateway's work per request.
 const ROUTES_MAX: usize = 64;
@@ -72,16 +73,7 @@ impl Kind for ApplicationSpec {
         errors.require(!spec.data_centers.is_empty(), "spec.data_centers", "must not be empty");
         errors.range("spec.instances", spec.instances, 1..=INSTANCES_MAX);
         errors.range("spec.port", spec.port, 1024..=u64::from(u16::MAX - spec.instances));
-        let end = |spec: &Self| spec.port.saturating_add(spec.instances);
-        for other in others.list::<Self>() {
-            let overlaps = spec.port < end(&other.spec) && other.spec.port < end(spec);
-            if overlaps && !other.spec.data_centers.is_disjoint(&spec.data_centers) {
-                errors.add(
-                    "spec.port",
-                    format!("the instance ports from {} overlap those of {}", spec.port, other.name()),
-                );
-            }
-        }
+        validate_ports(spec, others, errors);
         for unit in others.list::<UnitSpec>().iter().filter(|unit| unit.spec.application.as_str() == name) {
             let missing = join(unit.spec.replicas.difference(&spec.data_centers));
             let message =
@@ -100,6 +92,32 @@ impl Kind for ApplicationSpec {
             .map(to("spec.data_centers"))
             .chain(weighted.map(to("spec.dns.weights")))
             .collect()
+    }
+}
+
+/// Instances share each host's address with its gateway, its databases and the instances of other applications.
+fn validate_ports(spec: &ApplicationSpec, others: &ResourceSet, errors: &mut FieldErrors) {
+    let (field, ports) = ("spec.port", spec.ports());
+    errors.check(field, ports.clone().try_for_each(|port| HostSpec::check_port(port, 0)));
+    let mut overlap = |name: &str| {
+        errors.add(field, format!("the instance ports from {} overlap those of {name}", spec.port));
+    };
+    for other in others.list::<ApplicationSpec>() {
+        let overlaps = ports.start < other.spec.ports().end && other.spec.port < ports.end;
+        if overlaps && !other.spec.data_centers.is_disjoint(&spec.data_centers) {
+            overlap(other.name());
+        }
+    }
+    for unit in others.list::<UnitSpec>() {
+        let overlaps = unit.spec.port.is_some_and(|port| ports.contains(&port));
+        if overlaps && !unit.spec.replicas.is_disjoint(&spec.data_centers) {
+            overlap(unit.name());
+        }
+    }
+    for dc in spec.data_centers.iter().filter_map(|dc| others.get::<DataCenterSpec>(dc.as_str())) {
+        if ports.contains(&dc.spec.gateway.port) {
+            overlap(&format!("the gateway of {}", dc.name()));
+        }
     }
 }
 
@@ -168,11 +186,11 @@ fn validate_dns(dns: &DnsSpec, others: &ResourceSet, errors: &mut FieldErrors) {
             .add(&format!("spec.dns.regions.{region}"), format!("region {region} has no data center{hint}"));
     }
     let (field, port) = ("spec.dns.port", dns.port);
-    errors.check(field, DataCenterSpec::check_port(port, 0));
+    errors.check(field, HostSpec::check_port(port, 0));
     if let Some(dc) = data_centers.iter().find(|dc| dc.spec.gateway.port == port) {
         errors.add(field, format!("{port} is used by the gateway of {}", dc.name()));
     }
-    if let Some(unit) = others.list::<UnitSpec>().iter().find(|unit| unit.spec.port == port) {
+    if let Some(unit) = others.list::<UnitSpec>().iter().find(|unit| unit.spec.port == Some(port)) {
         errors.add(field, format!("{port} is used by the database of {}", unit.name()));
     }
 }

@@ -1,7 +1,10 @@
 //! The `DataCenter` kind: validation of its network, gateway and telemetry destinations.
 
+use std::fmt::Display;
+
 use jiff::Timestamp;
 
+use crate::host::{Host, HostSpec};
 use crate::platform::{ApplicationSpec, DataCenter, DataCenterSpec, DataCenterStatus, GatewaySpec};
 use crate::telemetry::{HEARTBEAT, TelemetrySpec};
 use crate::unit::UnitSpec;
@@ -23,7 +26,8 @@ impl Kind for DataCenterSpec {
         ("Gateway port", "/spec/gateway/port"),
         ("Drained by", "/status/drained/requested_by"),
     ];
-    const RELATED: &'static [&'static str] = &[Self::PLURAL, ApplicationSpec::PLURAL, UnitSpec::PLURAL];
+    const RELATED: &'static [&'static str] =
+        &[Self::PLURAL, HostSpec::PLURAL, ApplicationSpec::PLURAL, UnitSpec::PLURAL];
     const ACCESS: AccessClass = AccessClass::Platform;
     const DELETABLE_IF_CORRUPT: bool = true;
 
@@ -57,18 +61,27 @@ impl Kind for DataCenterSpec {
         let mut users = Vec::new();
         for unit in others.list::<UnitSpec>().iter().filter(|unit| unit.spec.replicas.iter().any(is_this)) {
             let message = format!("{port} is used by the database of {}", unit.name());
-            errors.require(unit.spec.port != port, "spec.gateway.port", message);
+            errors.require(unit.spec.port != Some(port), "spec.gateway.port", message);
             users.push(unit.key());
         }
         for application in others.list::<ApplicationSpec>() {
             let message = format!("{port} is the DNS port of {}", application.name());
             errors.require(application.spec.dns_port() != Some(port), "spec.gateway.port", message);
+            let message = format!("{port} is used by an instance of {}", application.name());
+            let is_local = application.spec.data_centers.iter().any(is_this);
+            errors.require(
+                !(is_local && application.spec.ports().contains(&port)),
+                "spec.gateway.port",
+                message,
+            );
             users.extend(application.spec.data_centers.iter().any(is_this).then(|| application.key()));
         }
-        if let Some(old) = old.filter(|old| old.spec.network != network && !users.is_empty()) {
-            let message = format!("cannot change from {} while in use by {}", old.spec.network, join(users));
-            errors.add("spec.network", message);
-        }
+        users.extend(others.list::<HostSpec>().iter().filter(|host| is_this(&host.spec.dc)).map(Host::key));
+        let Some(DataCenter { spec: old, .. }) = old.filter(|_| !users.is_empty()) else { return };
+        let in_use =
+            |value: &dyn Display| format!("cannot change from {value} while in use by {}", join(&users));
+        errors.require(old.network == network, "spec.network", in_use(&old.network));
+        errors.require(old.region == new.spec.region, "spec.region", in_use(&old.region));
     }
 
     fn scope(resource: &DataCenter) -> Scope {
@@ -77,7 +90,7 @@ impl Kind for DataCenterSpec {
 }
 
 fn validate_gateway(gateway: &GatewaySpec, errors: &mut FieldErrors) {
-    errors.check("spec.gateway.port", DataCenterSpec::check_port(gateway.port, 1));
+    errors.check("spec.gateway.port", HostSpec::check_port(gateway.port, 1));
     errors.range("spec.gateway.threads", gateway.threads, 1..=GATEWAY_THREADS_MAX);
     let field = "spec.gateway.certificates";
     for file in gateway.certificates.iter().filter(|file| !file.starts_with('/') || file.contains('\0')) {

@@ -2,6 +2,7 @@
 
 mod application;
 mod datacenter;
+mod host;
 mod unit;
 
 use crate::registry::Registry;
@@ -10,6 +11,7 @@ use crate::registry::Registry;
 pub fn registry() -> Registry {
     let mut registry = Registry::default();
     registry.register::<crate::platform::DataCenterSpec>();
+    registry.register::<crate::host::HostSpec>();
     registry.register::<crate::platform::ApplicationSpec>();
     registry.register::<crate::unit::UnitSpec>();
     registry.register::<crate::operation::OperationSpec>();

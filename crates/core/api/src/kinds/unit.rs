@@ -1,11 +1,14 @@
 //! The `Unit` kind: its initial status, and validation of its replicas, slots and port.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 
+use crate::host::HostSpec;
 use crate::platform::{ApplicationSpec, DataCenterSpec};
-use crate::unit::{BUFFERS_MB_MIN, Claim, Durability, Phase, SyncSet, Unit, UnitSpec, UnitStatus};
+use crate::unit::{
+    BUFFERS_MB_MIN, Claim, Durability, FailureDomain, Phase, SyncSet, Unit, UnitSpec, UnitStatus,
+};
 use crate::validation::{join, suggestion};
 use crate::{AccessClass, DcId, Epoch, FieldErrors, Kind, Reference, ResourceSet, Scope, Slot, SlotRange};
 
@@ -28,7 +31,8 @@ impl Kind for UnitSpec {
         ("Durability", "/spec/durability"),
         ("Slots", "/spec/slots"),
     ];
-    const RELATED: &'static [&'static str] = &[DataCenterSpec::PLURAL, ApplicationSpec::PLURAL, Self::PLURAL];
+    const RELATED: &'static [&'static str] =
+        &[DataCenterSpec::PLURAL, HostSpec::PLURAL, ApplicationSpec::PLURAL, Self::PLURAL];
     const ACCESS: AccessClass = AccessClass::Platform;
 
     fn initial_status(&self, now: Timestamp) -> UnitStatus {
@@ -39,6 +43,7 @@ impl Kind for UnitSpec {
             home: self.home.clone(),
             phase: Phase::Initializing,
             claims: vec![Claim { epoch: Epoch(1), primary: self.home.clone(), set }],
+            placement: BTreeMap::new(),
             unproven_epoch: None,
             rebuild: None,
             operation: None,
@@ -65,7 +70,10 @@ impl Kind for UnitSpec {
     fn references(unit: &Unit) -> Vec<Reference> {
         let replicas =
             unit.spec.replicas.iter().map(|dc| Reference::to::<DataCenterSpec>("spec.replicas", dc));
+        let hosts =
+            unit.status.placement.values().map(|it| Reference::to::<HostSpec>("status.placement", &it.host));
         replicas
+            .chain(hosts)
             .chain([Reference::to::<ApplicationSpec>("spec.application", &unit.spec.application)])
             .collect()
     }
@@ -102,6 +110,15 @@ fn validate_replicas(spec: &UnitSpec, others: &ResourceSet, errors: &mut FieldEr
             "synchronous durability needs at least 2 replicas; add one or use `asynchronous`",
         );
     }
+    if spec.failure_domain == FailureDomain::Region {
+        let region = |dc: &DcId| others.get::<DataCenterSpec>(dc.as_str()).map(|dc| dc.spec.region);
+        let regions: BTreeSet<_> = replicas.iter().filter_map(region).collect();
+        errors.require(
+            spec.durability == Durability::Synchronous && regions.len() > 1,
+            "spec.failure_domain",
+            "`region` needs synchronous durability and replicas in at least 2 regions",
+        );
+    }
     if let Some(resource) = others.get::<ApplicationSpec>(application.as_str()) {
         let missing = join(replicas.difference(&resource.spec.data_centers));
         errors.require(
@@ -128,20 +145,22 @@ fn validate_slots(spec: &UnitSpec, units: &[Unit], errors: &mut FieldErrors) {
 }
 
 fn validate_port(spec: &UnitSpec, units: &[Unit], others: &ResourceSet, errors: &mut FieldErrors) {
-    let (field, port) = ("spec.port", spec.port);
-    errors.check(field, DataCenterSpec::check_port(port, 1024));
+    let (field, Some(port)) = ("spec.port", spec.port) else { return };
+    errors.check(field, HostSpec::check_port(port, 1024));
     let gateway_port = |dc: &DcId| others.get::<DataCenterSpec>(dc.as_str()).map(|dc| dc.spec.gateway.port);
     let gateways = join(spec.replicas.iter().filter(|dc| gateway_port(dc) == Some(port)));
     errors.require(gateways.is_empty(), field, format!("{port} is used by the gateway of {gateways}"));
-    for unit in
-        units.iter().filter(|unit| unit.spec.port == port && !unit.spec.replicas.is_disjoint(&spec.replicas))
+    for unit in units
+        .iter()
+        .filter(|unit| unit.spec.port == spec.port && !unit.spec.replicas.is_disjoint(&spec.replicas))
     {
         errors.add(field, format!("{port} is used by the database of {}", unit.name()));
     }
-    for application in
-        others.list::<ApplicationSpec>().iter().filter(|other| other.spec.dns_port() == Some(port))
-    {
-        errors.add(field, format!("{port} is the DNS port of {}", application.name()));
+    for application in others.list::<ApplicationSpec>() {
+        let (name, other) = (application.name(), &application.spec);
+        errors.require(other.dns_port() != Some(port), field, format!("{port} is the DNS port of {name}"));
+        let is_taken = other.ports().contains(&port) && !other.data_centers.is_disjoint(&spec.replicas);
+        errors.require(!is_taken, field, format!("{port} is used by an instance of {name}"));
     }
 }
 
@@ -159,11 +178,8 @@ fn validate_update(unit: &Unit, new: &UnitSpec, errors: &mut FieldErrors) {
             format!("cannot change to {} while the unit is in {home}; move it first", new.home),
         );
     }
-    errors.require(
-        old.port == new.port,
-        "spec.port",
-        format!("cannot change from {} after creation", old.port),
-    );
+    let port = old.port.map_or_else(|| "an allocated port".to_owned(), |port| port.to_string());
+    errors.require(old.port == new.port, "spec.port", format!("cannot change from {port} after creation"));
     if !new.replicas.contains(home) {
         errors
             .add("spec.replicas", format!("{home} is the unit's home; move it before removing that replica"));

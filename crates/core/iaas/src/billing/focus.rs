@@ -34,7 +34,7 @@ pub struct Row {
     contracted_cost: Decimal,
     contracted_unit_price: Option<Decimal>,
     effective_cost: Decimal,
-    invoice_id: Option<String>,
+    invoice_id: String,
     invoice_issuer_name: String,
     list_cost: Decimal,
     list_unit_price: Option<Decimal>,
@@ -101,13 +101,15 @@ impl Export<'_> {
     /// An adjustment.
     fn row(&self, tariff: &Tariff, cost: Decimal, charge_description: String, period: &Range<i64>) -> Row {
         let (month, provider) = (self.month.seconds(), self.provider.to_owned());
+        // The FinOps validator accepts only ASCII here.
+        let account_name = Some(self.display).filter(|name| !name.is_empty() && name.is_ascii());
         Row {
             billed_cost: cost,
             contracted_cost: cost,
             effective_cost: cost,
             list_cost: cost,
             billing_account_id: self.tenant.to_owned(),
-            billing_account_name: if self.display.is_empty() { self.tenant } else { self.display }.to_owned(),
+            billing_account_name: account_name.unwrap_or(self.tenant).to_owned(),
             billing_account_type: "Tenant",
             billing_currency: tariff.currency().to_owned(),
             billing_period_start: time(month.start),
@@ -117,7 +119,8 @@ impl Export<'_> {
             charge_frequency: "One-Time",
             charge_period_start: time(period.start),
             charge_period_end: time(period.end),
-            invoice_id: self.invoice.map(|invoice| invoice.name().to_owned()),
+            // The specification permits assigning the ID before the invoice is issued.
+            invoice_id: self.month.invoice_name(self.tenant),
             invoice_issuer_name: provider.clone(),
             provider_name: provider.clone(),
             publisher_name: provider,

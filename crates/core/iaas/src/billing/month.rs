@@ -26,6 +26,11 @@ pub(super) fn next_midnight(second: i64) -> i64 {
 pub struct Month(Date);
 
 impl Month {
+    /// The name of a tenant's invoice for this month.
+    pub fn invoice_name(self, tenant: &str) -> String {
+        format!("{tenant}-{self}")
+    }
+
     /// The month that contains a Unix time.
     pub fn of(second: i64) -> Self {
         Self(day_of(second).first_of_month())

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::net::Ipv4Addr;
 
+use dujiang_api::backend::{BackendSpec, EXTERNAL_SYSTEMS};
 use dujiang_api::{AccessClass, Condition, DcId, FieldErrors, Kind, Object, ResourceSet};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -58,6 +59,9 @@ pub struct ExternalSystemSpec {
     pub address: Ipv4Addr,
     /// The TCP port to which the control plane connects as a health check.
     pub health_port: u16,
+    /// Makes it a backend of the gateways.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backend: Option<BackendSpec>,
     /// A description.
     #[serde(default)]
     pub description: String,
@@ -74,7 +78,7 @@ impl Kind for ExternalSystemSpec {
     type Status = ExternalSystemStatus;
 
     const KIND: &'static str = "ExternalSystem";
-    const PLURAL: &'static str = "externalsystems";
+    const PLURAL: &'static str = EXTERNAL_SYSTEMS;
     const COLUMNS: &'static [(&'static str, &'static str)] = &[
         ("Address", "/spec/address"),
         ("Healthy", "/status/conditions/0/status"),
@@ -98,6 +102,9 @@ impl Kind for ExternalSystemSpec {
         validate_in_environment(&new.metadata, others, errors);
         validate_text("spec.description", &new.spec.description, errors);
         errors.range("spec.health_port", new.spec.health_port, 1..=65_535);
+        if let Some(backend) = &new.spec.backend {
+            backend.validate(errors);
+        }
     }
 }
 

@@ -11,8 +11,8 @@ use crate::key::tests::{NUMERIC, numeric_key};
 use crate::table::ApplicationRoute;
 use crate::{UnitRoute, slot_of};
 
-fn dc(name: &str) -> DcId {
-    DcId::new(name).unwrap()
+fn host(name: &str) -> HostId {
+    HostId::new(name).unwrap()
 }
 
 fn rule(prefix: &str, key: KeySource) -> RouteRule {
@@ -24,7 +24,7 @@ fn unit(name: &str, home: &str, mode: Mode, slots: &str) -> UnitRoute {
         unit: UnitId::new(name).unwrap(),
         application: AppId::new("shop").unwrap(),
         epoch: Epoch(7),
-        home: dc(home),
+        home: host(home),
         mode,
         slots: vec![slots.parse().unwrap()],
     }
@@ -37,7 +37,7 @@ fn table() -> RoutingTable {
         rule("/v1/", KeySource::Header { name: "x-customer".to_owned(), form: KeyForm::Hash }),
         rule("/", KeySource::None),
     ];
-    let instances = BTreeMap::from([(dc("a"), vec!["127.0.0.1:1".parse().unwrap()])]);
+    let instances = BTreeMap::from([(host("a"), vec!["127.0.0.1:1".parse().unwrap()])]);
     let other =
         ApplicationRoute { routes: vec![rule("/v1/search/", KeySource::None)], instances: BTreeMap::new() };
     RoutingTable {
@@ -48,8 +48,13 @@ fn table() -> RoutingTable {
             unit("u3", "a", Mode::Hold, "10001-16000"),
             unit("u4", "c", Mode::Forward, "16001-16100"),
         ],
-        mesh: BTreeMap::from([(dc("b"), "127.0.0.2:7200".parse().unwrap())]),
+        mesh: BTreeMap::from([(host("b"), "127.0.0.2:7200".parse().unwrap())]),
         dns: None,
+        revoked: [].into(),
+        backends: vec![BackendRoute {
+            address: "10.9.0.7:80".parse().unwrap(),
+            prefixes: ["/legacy/", "/v1/orders/"].map(str::to_owned).into(),
+        }],
         applications: BTreeMap::from([
             (AppId::new("shop").unwrap(), ApplicationRoute { routes, instances }),
             (AppId::new("zsearch").unwrap(), other),
@@ -58,7 +63,7 @@ fn table() -> RoutingTable {
 }
 
 fn target(path: &str, key: HeaderText<'static>) -> Result<Target, Code> {
-    let compiled = CompiledTable::new(&table(), &dc("a"));
+    let compiled = CompiledTable::new(&table(), &host("a"));
     compiled
         .target(path, |name| if name == "x-customer" { key } else { HeaderText::Absent })
         .map_err(|r| r.code)
@@ -66,12 +71,12 @@ fn target(path: &str, key: HeaderText<'static>) -> Result<Target, Code> {
 
 #[test]
 fn destination_follows_home_and_mode() {
-    let compiled = CompiledTable::new(&table(), &dc("a"));
+    let compiled = CompiledTable::new(&table(), &host("a"));
     let destinations: Vec<_> = compiled.units.iter().map(|u| u.destination.clone()).collect();
-    let mesh = Destination::Mesh { home: dc("b"), address: "127.0.0.2:7200".parse().unwrap() };
+    let mesh = Destination::Mesh { home: host("b"), address: "127.0.0.2:7200".parse().unwrap() };
     assert_eq!(destinations, [Destination::Local, mesh, Destination::Hold, Destination::Hold]);
     assert_eq!(compiled.applications[0].instances.len(), 1);
-    assert!(CompiledTable::new(&table(), &dc("b")).applications[0].instances.is_empty());
+    assert!(CompiledTable::new(&table(), &host("b")).applications[0].instances.is_empty());
 }
 
 #[test]
@@ -127,7 +132,7 @@ fn rejects_dot_segments() {
 fn first_unit_wins_overlapping_slot() {
     let mut table = table();
     table.units.push(unit("late", "a", Mode::Forward, "0-16383"));
-    let compiled = CompiledTable::new(&table, &dc("a"));
+    let compiled = CompiledTable::new(&table, &host("a"));
     assert_eq!(compiled.unit_of(0, Slot::new(5000).unwrap()), Ok(0));
     assert_eq!(compiled.unit_of(0, Slot::new(16_383).unwrap()), Ok(4));
 }
@@ -146,7 +151,7 @@ proptest! {
                 unit
             })
             .collect();
-        let compiled = CompiledTable::new(&table, &dc("a"));
+        let compiled = CompiledTable::new(&table, &host("a"));
         let slot = Slot::new(slot).unwrap();
         let owner = compiled.unit_of(0, slot).ok().map(|i| compiled.units[i].unit.clone());
         prop_assert_eq!(owner, table.unit_of(slot).map(|u| u.unit.clone()));
@@ -154,13 +159,13 @@ proptest! {
 
     #[test]
     fn arbitrary_input_never_panics(path in "(/[a-z0-9.%/?]{0,20}|\\PC{0,30})", key in prop::collection::vec(any::<u8>(), 0..20)) {
-        let compiled = CompiledTable::new(&table(), &dc("a"));
+        let compiled = CompiledTable::new(&table(), &host("a"));
         let _ = compiled.target(&path, |_| HeaderText::One(&key));
     }
 
     #[test]
     fn header_and_path_keys_agree(key in "[a-zA-Z0-9]{1,20}") {
-        let compiled = CompiledTable::new(&table(), &dc("a"));
+        let compiled = CompiledTable::new(&table(), &host("a"));
         let by_path = compiled.target(&format!("/v1/customers/{key}"), |_| HeaderText::Absent);
         let by_header = compiled.target("/v1/x", |_| HeaderText::One(key.as_bytes()));
         prop_assert_eq!(by_path, by_header);
@@ -168,4 +173,24 @@ proptest! {
             prop_assert!(table().units[unit].slots[0].contains(slot_of(key.as_bytes())));
         }
     }
+}
+
+#[test]
+fn backend_needs_a_longer_prefix_than_any_application() {
+    assert_eq!(target("/legacy/x?y=1", HeaderText::Absent), Ok(Target::Backend(0)));
+    assert_eq!(target("/legacy", HeaderText::Absent), Ok(Target::Application(0)));
+    assert_eq!(target("/v1/orders/", HeaderText::Absent), Err(Code::RoutingKeyMissing));
+    assert_eq!(target("/legacy/../v1/orders/", HeaderText::Absent), Err(Code::RequestInvalid));
+}
+
+#[test]
+fn patch_reproduces_the_next_table() {
+    let mut next = RoutingTable { version: Revision(9), ..table() };
+    next.units[2].mode = Mode::Forward;
+    let patch = table().diff(&next).unwrap();
+    assert_eq!(patch.units.len(), 1);
+    assert_eq!(table().patched(patch.clone()).as_ref(), Some(&next));
+    assert_eq!(next.clone().patched(patch), None);
+    next.mesh.clear();
+    assert_eq!(table().diff(&next), None);
 }

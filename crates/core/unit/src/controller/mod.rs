@@ -30,7 +30,7 @@ use failover::{cancel_forced_promotion, elect, failed_promotion, lost_home, prim
 use moves::{begin_move, hold, seal};
 use promotion::start_serving;
 use restored::{detect_stale_record, recover_epoch};
-use sync_set::reconfigure;
+use sync_set::{reconfigure, release_host};
 
 /// Decides a unit's next transition.
 pub fn decide(view: &View, memory: &mut ControllerState) -> Decision {
@@ -62,6 +62,7 @@ fn transition(view: &View, memory: &ControllerState) -> Decision {
         Phase::Serving => lost_home(view, memory)
             .or_else(|| cancel_forced_promotion(view))
             .or_else(|| reconfigure(view, memory))
+            .or_else(|| release_host(view))
             .or_else(|| begin_move(view))
             .unwrap_or_else(|| keep("serving")),
         Phase::Holding { to } => lost_home(view, memory).unwrap_or_else(|| hold(view, memory, to)),

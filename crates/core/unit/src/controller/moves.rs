@@ -40,7 +40,11 @@ fn not_ready(view: &View, to: &DcId) -> Option<String> {
         None => return Some(format!("the replica in {to} is not connected to its primary")),
     }
     let in_set = status.desired_set().is_some_and(|set| set.required_acks == 0 || set.members.contains(to));
-    if !in_set {
+    if view.is_evicting(to) {
+        return Some(format!("the replica in {to} is moving to another host"));
+    }
+    // A standby in the primary's region is never in a regional sync set. The seal proves that it is complete.
+    if !in_set && view.may_acknowledge(to) {
         return Some(format!("the replica in {to} is not in the sync set"));
     }
     if status.claims.len() > 1 {
@@ -95,7 +99,7 @@ pub(super) fn hold(view: &View, memory: &ControllerState, to: &DcId) -> Decision
     let unit = UnitId::new(view.unit.metadata.name.clone());
     // Unreachable gateways are not waited for. If one is still alive, the epoch check rejects its requests
     // and it retries them.
-    let alive_ms_max = 2 * view.timing.fresh_ms;
+    let alive_ms_max = view.timing.gateway_alive_ms();
     let mut waiting = Vec::new();
     for (dc, seen) in view.gateways.iter().filter(|(_, seen)| seen.age_ms <= alive_ms_max) {
         let in_flight =

@@ -9,6 +9,7 @@ use dujiang_api::unit::{Claim, Durability, Phase, SyncSet, UnitStatus};
 
 use super::change::{Decision, change};
 use super::unverified;
+use crate::durability::may_acknowledge;
 use crate::election::Detached;
 use crate::safety::record_failover;
 use crate::view::View;
@@ -45,7 +46,7 @@ pub(super) fn promote(
             .spec
             .replicas
             .iter()
-            .filter(|dc| *dc != to)
+            .filter(|dc| may_acknowledge(&view.unit.spec, &before, to, dc))
             .filter(|dc| will_follow(view, dc) || (planned && **dc == from))
             .cloned()
             .collect(),

@@ -31,6 +31,7 @@ pub fn mark_stale(spec: &UnitSpec, status: &UnitStatus, reason: String, wall: Ti
         home: status.home.clone(),
         phase: Phase::Electing,
         claims: vec![any_replica_claim(spec, recorded_epoch, status.home.clone())],
+        placement: status.placement.clone(),
         unproven_epoch: status.unproven_epoch,
         rebuild: None,
         operation: None,
@@ -101,7 +102,8 @@ pub(super) fn recover_epoch(view: &View) -> Decision {
         |report: &ReplicaReport| report.data == DataState::Absent && highest_epoch(report) <= Epoch(1);
     if recorded_epoch <= Epoch(1) && missing.is_empty() && reports().all(|(_, report)| untouched(report)) {
         let reason = "no replica has data; initializing the unit".to_owned();
-        return change(view, spec.initial_status(view.wall), reason).decide();
+        let initial = UnitStatus { placement: status.placement.clone(), ..spec.initial_status(view.wall) };
+        return change(view, initial, reason).decide();
     }
     let highest =
         reports().map(|(_, report)| highest_epoch(report)).max().unwrap_or_default().max(recorded_epoch);

@@ -29,7 +29,7 @@ pub fn check_suspend_sync(view: &View) -> Result<String, Rejection> {
             format!("synchronous replication is already suspended in {home}"),
         );
     }
-    if let Some(other) = streaming_of(standbys).first() {
+    if let Some(other) = streaming_of(standbys).iter().find(|dc| view.may_acknowledge(dc)) {
         return rejected(
             Rule::NothingLost,
             format!("{other} streams from {home}, so commits are not blocked"),

@@ -10,7 +10,7 @@ use super::change::{Decision, change_within_phase};
 use super::promotion::required_acks;
 use crate::view::{ControllerState, View, streaming_of};
 
-/// Makes one change to the sync set: streaming standbys join and long-lost members leave. Both sets are
+/// Makes one change to the sync set: streaming standbys join; long-lost and evicted members leave. Both sets are
 /// recorded until the primary confirms the new one.
 pub(super) fn reconfigure(view: &View, memory: &ControllerState) -> Option<Decision> {
     let status = &view.unit.status;
@@ -33,13 +33,20 @@ pub(super) fn reconfigure(view: &View, memory: &ControllerState) -> Option<Decis
     }
     let mut members = current.members.clone();
     let joining = standbys.iter().filter(|(dc, s)| {
-        view.unit.spec.replicas.contains(*dc) && s.streaming && s.lag_bytes <= view.timing.join_lag_bytes_max
+        // The primary's report may predate the release of a replica's host.
+        let is_placed = view.unit.spec.replicas.contains(*dc) && status.placement.contains_key(*dc);
+        is_placed && s.streaming && s.lag_bytes <= view.timing.join_lag_bytes_max
     });
-    members.extend(joining.map(|(dc, _)| dc.clone()));
+    members.extend(joining.map(|(dc, _)| dc).filter(|dc| view.may_acknowledge(dc)).cloned());
     // Members leave only while enough others stream. Otherwise the record keeps naming the replicas that hold
     // the commits, and writes block.
     if own == 1 && confirmable(&members) {
         members.retain(|dc| memory.lost_for_ms(dc, view.now_ms) <= view.timing.member_lost_ms);
+        let mut staying = members.clone();
+        staying.retain(|dc| view.may_acknowledge(dc) && !view.is_evicting(dc));
+        if streaming.intersection(&staying).count() >= usize::from(need) {
+            members = staying;
+        }
     }
     if members == current.members {
         return None;
@@ -50,6 +57,16 @@ pub(super) fn reconfigure(view: &View, memory: &ControllerState) -> Option<Decis
     let set = SyncSet { members, required_acks: need };
     status.claims.push(Claim { epoch: status.epoch, primary: status.home.clone(), set });
     Some(change_within_phase(status, reason))
+}
+
+/// Releases the host of a replica that is evicted or no longer in the spec, once no claim depends on its data.
+pub(super) fn release_host(view: &View) -> Option<Decision> {
+    view.home_standbys()?;
+    let mut status = view.unit.status.clone();
+    let is_leaving = |dc: &&DcId| view.is_evicting(dc) || !view.unit.spec.replicas.contains(*dc);
+    let dc = view.unit.status.placement.keys().filter(is_leaving).find(|dc| !status.is_claimed(dc))?;
+    let host = status.placement.remove(dc)?.host;
+    Some(change_within_phase(status, format!("the replica in {dc} has left {host}")))
 }
 
 /// True if the primary reports the set as confirmed.

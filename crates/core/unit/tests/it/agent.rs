@@ -6,7 +6,8 @@ use dujiang_api::health::ReplicaHealth;
 use dujiang_api::protocol::PromiseRequest;
 use dujiang_api::report::{DataState, ReplicaState};
 use dujiang_api::unit::{
-    BUFFERS_MB_DEFAULT, Claim, Durability, FailoverPolicy, Phase, SyncSet, Unit, UnitSpec, UnitStatus,
+    BUFFERS_MB_DEFAULT, Claim, Durability, FailoverPolicy, FailureDomain, Phase, SyncSet, Unit, UnitSpec,
+    UnitStatus,
 };
 use dujiang_api::{AppId, DcId, Epoch, Kind as _, Lsn, Position, Revision, UnitId};
 use dujiang_unit::Timing;
@@ -34,7 +35,8 @@ fn unit(epoch: u64, home: &str, phase: Phase) -> Unit {
         replicas: ["a", "b", "c"].iter().map(|d| dc(d)).collect(),
         slots: Vec::new(),
         durability: Durability::Synchronous,
-        port: 5401,
+        failure_domain: FailureDomain::DataCenter,
+        port: None,
         failover: FailoverPolicy::default(),
         buffers_mb: BUFFERS_MB_DEFAULT,
     };

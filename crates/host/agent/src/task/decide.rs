@@ -8,6 +8,7 @@ use dujiang_service::clock::boottime_ms;
 use dujiang_unit::agent::{self, Action, Process};
 use tokio::time::Instant;
 
+use super::member_names;
 use super::state::{FailedAction, Joined, RETRY_MAX, ReplicaTask, RunningAction, TRANSITION_WINDOW, cancel};
 use crate::actions::{self, ActionOutcome};
 
@@ -21,9 +22,12 @@ const RETRY_COPY_MAX: Duration = Duration::from_secs(30);
 impl ReplicaTask {
     /// The state machine's next step.
     pub(super) fn next_step(&self) -> agent::Step {
-        if self.is_deleted() {
+        if self.is_released() {
             let action = (!matches!(self.local.process, Process::Stopped { .. })).then_some(Action::StopNow);
-            return agent::Step { action, reason: "the unit was deleted".to_owned() };
+            return agent::Step {
+                action,
+                reason: "the unit has no replica on this host any more".to_owned(),
+            };
         }
         let unit = self.unit();
         agent::next(&self.view(unit.as_deref()))
@@ -81,8 +85,10 @@ impl ReplicaTask {
     }
 
     pub(super) async fn start_action(&mut self, action: Action, reason: &str) {
+        // Read before the first await, so that it is the record from which the action was decided.
+        let unit = self.unit();
         let Some(upstream) = self.upstream_of(&action) else {
-            self.reason = format!("{reason}: the upstream's data center was not found");
+            self.reason = format!("{reason}: the upstream has no host");
             return;
         };
         if self.failed.is_none() {
@@ -101,11 +107,15 @@ impl ReplicaTask {
             cancel(&mut self.enforcing).await;
         }
         let until_ms = self.lease.map_or(0, |lease| lease.until_ms);
-        let task = tokio::spawn(actions::execute(self.replica.clone(), action.clone(), upstream, until_ms));
+        let mut renamed = action.clone();
+        if let (Action::SetSync { set } | Action::Promote { set, .. }, Some(unit)) = (&mut renamed, &unit) {
+            *set = member_names::to_hosts(set, &unit.status);
+        }
+        let task = tokio::spawn(actions::execute(self.replica.clone(), renamed, upstream, until_ms));
         self.running = Some(RunningAction { action, task });
     }
 
-    /// The action's upstream: `Some(None)` if it needs none, `None` if its data center is unknown.
+    /// The action's upstream: `Some(None)` if it needs none, `None` if its host is unknown.
     #[expect(clippy::option_option, reason = "the only caller distinguishes the three cases")]
     pub(super) fn upstream_of(&self, action: &Action) -> Option<Option<Upstream>> {
         let (Action::Clone { from }
@@ -119,9 +129,7 @@ impl ReplicaTask {
     }
 
     pub(super) fn upstream(&self, dc: &DcId) -> Option<Upstream> {
-        let port = self.replica.settings().address.port();
-        let resources = self.context.resources.borrow();
-        let address = resources.data_centers.get(dc)?.spec.database_address(port);
+        let (_, address) = self.context.resources.borrow().replica(&self.handle.unit, dc)?;
         Some(Upstream { dc: dc.clone(), address })
     }
 

@@ -22,7 +22,7 @@ use crate::handle::{Observation, ReplicaHandle};
 /// Time for a fast shutdown when the data center stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Spawns the task. It ends when the data center shuts down or the unit is deleted.
+/// Spawns the task. It ends when the host shuts down or the replica leaves it.
 pub(crate) fn spawn(settings: Settings, context: TaskContext) -> (Arc<ReplicaHandle>, JoinHandle<()>) {
     let (handle, granted) = ReplicaHandle::new(settings.clone(), context.timing);
     let handle = Arc::new(handle);
@@ -119,8 +119,10 @@ impl ReplicaTask {
         }
     }
 
+    /// A cancelled start leaves PostgreSQL running, so only an observation after the last action counts.
     fn is_finished(&self) -> bool {
-        self.is_deleted() && self.running.is_none() && matches!(self.local.process, Process::Stopped { .. })
+        let is_current = self.running.is_none() && !self.stale;
+        self.is_released() && is_current && matches!(self.local.process, Process::Stopped { .. })
     }
 
     /// Publishes the observation, and triggers a report if it changed significantly. Skipped between an

@@ -2,8 +2,10 @@
 
 mod decide;
 mod event_loop;
+mod member_names;
 mod probe;
 mod state;
 
 pub(crate) use event_loop::spawn;
+pub(crate) use member_names::member_name;
 pub(crate) use state::TaskContext;

@@ -9,6 +9,7 @@ use dujiang_unit::agent::{self, Process};
 use dujiang_unit::lease::HeldLease;
 use tokio::time::Instant;
 
+use super::member_names;
 use super::state::{FailureStreak, Joined, ROTATE_INTERVAL, ReplicaTask, save_flushed};
 use crate::actions;
 
@@ -51,7 +52,8 @@ impl ReplicaTask {
         let now = Instant::now();
         self.observed = true;
         match result {
-            Ok(Ok(process)) => {
+            Ok(Ok(mut process)) => {
+                self.resolve_hosts(&mut process);
                 let mut process = self.still_primary(process);
                 if self.replica.unverified().is_some() {
                     // The state machine then applies and confirms the sync set again.
@@ -95,6 +97,24 @@ impl ReplicaTask {
             } else {
                 FAST_POLL
             };
+    }
+
+    /// Expresses an observation in terms of data centers, according to the current placement.
+    fn resolve_hosts(&self, process: &mut Process) {
+        let resources = self.context.resources.borrow();
+        member_names::to_data_centers(
+            process,
+            resources.units.get(&self.handle.unit).map(|unit| &unit.status),
+        );
+        // A standby that was down may still point at a host that the upstream has left. It is neither following nor detached.
+        if let (Process::Standby { upstream, receiving, .. }, Some(configured)) =
+            (process, self.replica.state().upstream)
+            && resources
+                .replica(&self.handle.unit, &configured.dc)
+                .is_some_and(|(_, now)| now != configured.address)
+        {
+            (*upstream, *receiving) = (None, true);
+        }
     }
 
     /// Treats an unresponsive primary as a primary while its guard runs, because it may still acknowledge

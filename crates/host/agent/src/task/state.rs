@@ -35,7 +35,7 @@ pub(crate) struct TaskContext {
     pub(crate) resources: watch::Receiver<ResourceCache>,
     /// Triggers an immediate report.
     pub(crate) report_now: Arc<Notify>,
-    /// True when the data center is shut down.
+    /// True when the host shuts down.
     pub(crate) stopping: watch::Receiver<bool>,
 }
 
@@ -185,13 +185,13 @@ impl ReplicaTask {
     /// The unit, once the cache is synced. The cache file may be older than what the replica has acted on.
     pub(super) fn unit(&self) -> Option<Arc<Unit>> {
         let resources = self.context.resources.borrow();
-        resources.units.get(&self.handle.unit).filter(|_| resources.synced).cloned()
+        resources.unit_on(&self.handle.unit, &self.handle.host).filter(|_| resources.synced).cloned()
     }
 
-    /// True if the unit is known not to exist any more.
-    pub(super) fn is_deleted(&self) -> bool {
+    /// True if the unit is known to be deleted, or to have no replica on this host any more.
+    pub(super) fn is_released(&self) -> bool {
         let resources = self.context.resources.borrow();
-        resources.synced && !resources.units.contains_key(&self.handle.unit)
+        resources.synced && resources.unit_on(&self.handle.unit, &self.handle.host).is_none()
     }
 
     pub(super) fn view<'a>(&'a self, unit: Option<&'a Unit>) -> AgentView<'a> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use dujiang_api::unit::SyncSet;
 use dujiang_api::{AppId, DcId, Epoch, Lsn, Position, UnitId};
-use dujiang_pki::PlatformSecret;
+use dujiang_pki::Keyring;
 use dujiang_pki::postgres::Tls;
 use dujiang_pki::testing::TestCa;
 use dujiang_postgres::{
@@ -55,13 +55,14 @@ pub(crate) fn settings(dir: &Path, name: &str) -> Settings {
         database_identity,
         unit: UnitId::new("unit-1").unwrap(),
         dc: dc(name),
+        member: dc(name),
         application: AppId::new("app").unwrap(),
         address: free_address(),
         listen: ListenMode::Network,
         dir: dir.join(name).join("units/unit-1"),
         run: dir.join(name).join("run"),
         log: dir.join(name).join("log"),
-        secret: PlatformSecret::new(SECRET),
+        secret: Keyring::new(SECRET),
         installation: Installation::find().unwrap(),
         guard: guard_program(),
         env: BTreeMap::new(),

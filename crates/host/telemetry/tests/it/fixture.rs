@@ -9,7 +9,7 @@ use std::time::{Duration, SystemTime};
 use axum::routing::post;
 use axum::{Json, Router};
 use dujiang_api::DcId;
-use dujiang_api::platform::DataCenterSpec;
+use dujiang_api::host::HostSpec;
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{AllowedPeers, Identity, Role, http_client};
 use dujiang_telemetry::{Options, TelemetryError, run};
@@ -31,7 +31,7 @@ const LONG_TERM_INTERVAL: Duration = Duration::from_secs(30);
 pub(crate) struct Fixture {
     data: TempDir,
     authority: TestCa,
-    data_centers: Vec<(DcId, DataCenterSpec)>,
+    data_centers: Vec<(DcId, HostSpec)>,
     /// Received webhook payloads.
     notifications: Arc<Mutex<Vec<Value>>>,
     /// SMTP transcript.
@@ -92,13 +92,19 @@ impl Fixture {
         };
         let records: Vec<Value> = names.map(record).collect();
         let mut data_centers = Vec::new();
+        let host = |record: &Value| {
+            let (name, network) = (&record["metadata"]["name"], record["spec"]["network"].as_str().unwrap());
+            json!({"apiVersion": "dujiang/v1", "kind": "Host", "metadata": {"name": name},
+                "status": {"phase": "active"}, "spec": {"dc": name, "address": network.replace("0/24", "1")}})
+        };
+        let hosts: Vec<Value> = records.iter().map(host).collect();
         for record in &records {
             let dc: DcId = serde_json::from_value(record["metadata"]["name"].clone()).unwrap();
             let dir = data.path().join("dc").join(dc.as_str());
             std::fs::create_dir_all(&dir).unwrap();
-            let cache = json!({"data_centers": records, "applications": [], "units": []});
+            let cache = json!({"data_centers": records, "hosts": hosts, "applications": [], "units": []});
             std::fs::write(dir.join("resource-cache.json"), cache.to_string()).unwrap();
-            data_centers.push((dc, serde_json::from_value(record["spec"].clone()).unwrap()));
+            data_centers.push((dc, serde_json::from_value(host(record)["spec"].take()).unwrap()));
         }
         Self { data, authority: TestCa::default(), data_centers, notifications, mail }
     }
@@ -106,7 +112,7 @@ impl Fixture {
     /// Starts a data center's collector.
     pub(crate) fn start(&self, index: usize) -> Collector {
         let (dc, spec) = self.data_centers[index].clone();
-        let identity_file = self.identity(&format!("dc/{dc}/telemetry"), spec.main_host());
+        let identity_file = self.identity(&format!("dc/{dc}/telemetry"), spec.address);
         let options = Options {
             identity: Identity::from_file(&identity_file).unwrap(),
             dc,

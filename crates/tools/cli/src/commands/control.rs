@@ -1,14 +1,15 @@
 //! `dujiang control`: entry point of the control server (API server and controllers).
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use dujiang_api::DcId;
-use dujiang_api::protocol::PlatformSecret;
+use dujiang_api::protocol::Secret;
 use dujiang_apiserver::{Options, Trust};
 use dujiang_devcluster::data_dir::{ACCESS_FILE, OIDC_FILE, REDB_FILE};
-use dujiang_devcluster::{Failure, evidence_key};
+use dujiang_devcluster::{Failure, evidence_key, install};
 use dujiang_failover::Signing;
 use dujiang_pki::{CaDirectory, Identity, Role, SpiffeId};
 use dujiang_service::logging;
@@ -47,7 +48,12 @@ fn default_store(context: &Context) -> Result<String, Failure> {
 }
 
 /// Loads the platform's CAs and issues the server's own certificate.
-fn trust(args: &Args, context: &Context, secret: PlatformSecret) -> Result<Trust, dujiang_pki::Error> {
+fn trust(
+    args: &Args,
+    context: &Context,
+    secret: Secret,
+    control_files: BTreeMap<String, Secret>,
+) -> Result<Trust, dujiang_pki::Error> {
     let dir = CaDirectory::of(context.data());
     let ca = Arc::new(dir.platform()?);
     let name = match &args.dc {
@@ -57,7 +63,16 @@ fn trust(args: &Args, context: &Context, secret: PlatformSecret) -> Result<Trust
     let identity = Identity::from_ca(Arc::clone(&ca), &name, &[args.listen.ip()])?;
     let [oidc_file, access_file] = [OIDC_FILE, ACCESS_FILE].map(|file| context.data().join(file));
     let token_issuer = Arc::new(dir.token_issuer()?);
-    Ok(Trust { identity, ca, token_issuer, store_ca: Arc::new(dir.store()?), secret, oidc_file, access_file })
+    Ok(Trust {
+        identity,
+        ca,
+        token_issuer,
+        store_ca: Arc::new(dir.store()?),
+        secret,
+        control_files,
+        oidc_file,
+        access_file,
+    })
 }
 
 /// Runs the command.
@@ -68,10 +83,12 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let file = context.data().join("secret");
     let secret = std::fs::read_to_string(&file)
         .map_err(|e| Failure::because(format!("cannot read the platform's secret {}", file.display()), &e))?;
-    let trust = trust(args, context, PlatformSecret(secret.trim().to_owned()))
-        .map_err(|e| Failure::because("cannot load the platform CA", &e))?;
+    let key = evidence_key::load_or_generate(context.data(), None)?;
+    let trust =
+        trust(args, context, Secret(secret.trim().to_owned()), install::control_files(context.data())?)
+            .map_err(|e| Failure::because("cannot load the platform CA", &e))?;
     let platform = trust.ca.platform().to_string();
-    let signing = Signing { key: evidence_key::load_or_generate(context.data(), None)?, platform };
+    let signing = Signing { key, platform };
     let options = Options {
         trust,
         name: args.name.clone(),

@@ -1,14 +1,12 @@
 //! `dujiang delete`: deletes resources of any kind by name or label selector.
 
-use dujiang_client::{Client, Method, Precondition, StatusCode};
 use dujiang_devcluster::Failure;
-use serde_json::{Value, json};
 
 use crate::context::Context;
-use crate::output::{self, Format};
+use crate::deletion::{DeleteOptions, delete};
 use crate::progress::confirm;
 use crate::resources::{ResourceFormat, Selection, name};
-use crate::{format, operations};
+use crate::{format, output};
 
 /// Delete resources that nothing depends on
 #[derive(Debug, clap::Args)]
@@ -25,15 +23,11 @@ pub struct Args {
     /// Delete only if the resource still has this revision
     #[arg(long, value_name = "N", conflicts_with = "selector")]
     revision: Option<u64>,
-    /// Only check whether the deletion would be accepted
-    #[arg(long)]
-    dry_run: bool,
     /// Skip the confirmation of a deletion by selector, or of a resource that holds data
     #[arg(long)]
     yes: bool,
-    /// Output format, for each resource
-    #[arg(short, long, value_enum, default_value_t)]
-    output: ResourceFormat,
+    #[command(flatten)]
+    options: DeleteOptions,
 }
 
 /// Runs the command.
@@ -42,49 +36,25 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     context.block_on(async {
         let kind = args.selection.kind(&client).await?;
         if let Some(name) = &args.selection.name {
-            if kind.holds_data && !args.yes && !args.dry_run {
+            if kind.holds_data && !args.yes && !args.options.dry_run {
                 confirm(&format!("Delete {}/{name} with its data?", kind.plural))?;
             }
-            return delete(args, &client, &kind.plural, name, args.revision).await;
+            return delete(&args.options, &client, &kind.plural, name, args.revision).await;
         }
         let items = args.selection.fetch(&client, &kind).await?;
         if items.is_empty() {
             eprintln!("no {} found", kind.plural);
-        } else if !args.yes && !args.dry_run {
+        } else if !args.yes && !args.options.dry_run {
             confirm(&format!("Delete the {} {}?", kind.plural, format::join(items.iter().map(name))))?;
         }
         for item in &items {
-            if args.output == ResourceFormat::Yaml {
+            if args.options.output == ResourceFormat::Yaml {
                 output::line("---")?;
             }
             // The revision ensures that the resource still has the selected labels.
-            delete(args, &client, &kind.plural, name(item), item["metadata"]["revision"].as_u64()).await?;
+            delete(&args.options, &client, &kind.plural, name(item), item["metadata"]["revision"].as_u64())
+                .await?;
         }
         Ok(())
     })
-}
-
-async fn delete(
-    args: &Args,
-    client: &Client,
-    plural: &str,
-    name: &str,
-    revision: Option<u64>,
-) -> Result<(), Failure> {
-    let (query, suffix) = if args.dry_run { ("?dry_run=true", " (dry run)") } else { ("", "") };
-    let request = client.request(Method::DELETE, &format!("/v1/{plural}/{name}{query}"));
-    let response = request.precondition(revision.map(Precondition::Revision)).send().await?;
-    let outcome = match response.status() {
-        StatusCode::ACCEPTED if args.dry_run => "requires approval",
-        StatusCode::ACCEPTED => {
-            let pending =
-                response.json().await.map_err(|e| Failure::because("cannot decode the response", &e))?;
-            return args.output.print(&pending, || operations::print(&pending, Format::Table));
-        }
-        StatusCode::OK => "is marked for deletion",
-        _ => "deleted",
-    };
-    let result: Value =
-        json!({"kind": plural, "name": name, "deleted": outcome == "deleted" && !args.dry_run});
-    args.output.print(&result, || output::line(format_args!("{plural}/{name} {outcome}{suffix}")))
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::str::FromStr;
 
-use dujiang_api::DcId;
+use dujiang_api::HostId;
 use dujiang_api::loss::RESPONSES_FILE;
 use dujiang_devcluster::Failure;
 use dujiang_gateway::{AccessLog, Options};
@@ -13,17 +13,17 @@ use dujiang_service::logging;
 
 use crate::context::Context;
 
-/// Run a data center's gateway (started by its agent)
+/// Run a host's gateway (started by its agent)
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Example:
-  dujiang gateway --dc chengdu-1 --control https://127.0.1.1:7000 --listen 127.0.11.1:8080 --mesh 127.0.11.1:7200 \\
+  dujiang gateway --host chengdu-1 --control https://127.0.1.1:7000 --listen 127.0.11.1:8080 --mesh 127.0.11.1:7200 \\
     --admin 127.0.11.1:7201 --threads 1 --cache routing.json \\
     --identity gateway.pem")]
 pub struct Args {
-    /// The data center
+    /// The host
     #[arg(long)]
-    dc: DcId,
+    host: HostId,
     /// Listen address for clients
     #[arg(long, value_name = "ADDR")]
     listen: SocketAddr,
@@ -33,7 +33,7 @@ pub struct Args {
     /// Serve clients without TLS
     #[arg(long, conflicts_with = "certificates")]
     plain_http: bool,
-    /// Listen address for the gateways of other data centers
+    /// Listen address for the gateways of other hosts
     #[arg(long, value_name = "ADDR")]
     mesh: SocketAddr,
     /// Listen address for health checks and metrics
@@ -78,7 +78,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         threads: usize::from(args.threads),
         access_log: args.access_log.0.clone(),
         response_journal: Some(args.cache.with_file_name(RESPONSES_FILE)),
-        ..Options::new(args.dc.clone(), context.required_identity()?, args.cache.clone())
+        ..Options::new(args.host.clone(), context.required_identity()?, args.cache.clone())
     };
     dujiang_gateway::run(options).map_err(|e| Failure::because("the gateway failed", &e))
 }

@@ -4,8 +4,10 @@ use std::io::{self, IsTerminal as _};
 use std::time::Duration;
 
 use dujiang_api::health::ReplayMode;
+use dujiang_api::host::HostPhase;
 use dujiang_api::report::ReplicaState;
 use dujiang_api::status::{ReplicaView, Status, UnitView};
+use dujiang_api::unit::PLACED;
 use dujiang_api::unit::{Durability, Phase};
 use dujiang_api::{ConditionStatus, DcId};
 use dujiang_devcluster::{DataDir, Failure};
@@ -195,8 +197,9 @@ fn replica_state(replica: &ReplicaView) -> Cell {
 fn data_centers(status: &Status) -> Table {
     let mut table = Table::new(&["DATA CENTER", "AGENT", "GATEWAY", "APPLICATION INSTANCES"]);
     for (dc, agent) in &status.agents {
-        let instances =
-            agent.instances.iter().filter(|(name, _)| !["gateway", "telemetry"].contains(&name.as_str()));
+        let instances = agent.instances.iter().filter(|(name, _)| {
+            !["gateway", "telemetry"].contains(&name.split('@').next().unwrap_or_default())
+        });
         let instances = instances.map(|(name, instance)| match (agent.reporting, instance.ready) {
             (false, _) => format!("{name} unknown"),
             (true, true) => format!("{name} ready"),
@@ -233,7 +236,22 @@ fn notes(status: &Status) -> Vec<Cell> {
     if let Some(alarm) = status.store.as_ref().and_then(|store| store.alarm.as_ref()) {
         add(Tone::Bad, format!("store alarm: {alarm}"));
     }
+    for (name, host) in &status.hosts {
+        // The table of data centers shows those without any reporting host.
+        if !host.reporting && status.agents.get(&host.dc).is_some_and(|agents| agents.reporting) {
+            let tone = if host.phase == HostPhase::Drained { Tone::Plain } else { Tone::Bad };
+            add(tone, format!("host {name} ({}) is not reporting", host.phase));
+        } else if host.phase != HostPhase::Active {
+            add(Tone::Warning, format!("host {name} is {}", host.phase));
+        }
+    }
     for view in status.units.values() {
+        for condition in view.unit.status.conditions.iter().filter(|condition| condition.kind == PLACED) {
+            add(
+                Tone::Bad,
+                format!("{} has a replica without a host: {}", view.unit.name(), condition.reason),
+            );
+        }
         unit_warnings(view, status.at, &mut add);
         for (dc, replica) in &view.replicas {
             replica_warnings(&format!("{} in {dc}", view.unit.name()), replica, &mut add);

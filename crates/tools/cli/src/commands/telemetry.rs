@@ -10,11 +10,11 @@ use dujiang_telemetry::{LONG_TERM_INTERVAL, Options};
 use super::agent::parse_member;
 use crate::context::{Context, shutdown_signal};
 
-/// Run a data center's telemetry collector (started by its agent)
+/// Run a host's telemetry process (started by its agent)
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
-Scrapes the data center's processes every 10 s, replicates the metrics to the other collectors,
-and serves the Prometheus HTTP API over mutual TLS.
+Ships the host's logs. On one host per data center it is also the collector: it scrapes all
+processes every 10 s, replicates the metrics, and serves the Prometheus HTTP API over mutual TLS.
 
 Example:
   dujiang telemetry --dc chengdu-1 --control https://127.0.1.1:7000 --listen 127.0.11.1:7300 \\

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dujiang_api::DcId;
+use dujiang_api::HostId;
 use dujiang_api::join::{JoinToken, JoinTokenList, JoinTokenRequest, JoinTokenResponse};
 use dujiang_client::{Client, Method};
 use dujiang_devcluster::Failure;
@@ -21,7 +21,7 @@ use crate::token;
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  dujiang token create --dc chengdu-1 --out chengdu-1.token
+  dujiang token create --host chengdu-1b --out chengdu-1b.token
   dujiang token list
   dujiang token delete t-0190f3b2a1c4")]
 pub struct Args {
@@ -36,21 +36,21 @@ enum Command {
     Delete(Delete),
 }
 
-/// Create a join token for a data center's agent
+/// Create a join token for a host
 ///
-/// Keep the token secret: its first user becomes the data center's agent. It works once, before it expires,
-/// and only while the data center has no reporting agent. If the platform has an approver, it also requires
+/// Keep the token secret: its first user becomes the host. It works once, before it expires,
+/// and only while the host's agent is not reporting. If the platform has an approver, it also requires
 /// approval. The private key is generated locally. The token includes the platform's CA certificate.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "\
 Examples:
-  dujiang token create --dc chengdu-1 --out chengdu-1.token
-  dujiang token create --dc chengdu-1 --ttl 10m | ssh new-machine 'umask 077; cat > /root/chengdu-1.token'
-  dujiang agent --dc chengdu-1 --control https://127.0.1.1:7000 --join /root/chengdu-1.token   on the new host")]
+  dujiang token create --host chengdu-1b --out chengdu-1b.token
+  dujiang token create --host chengdu-1b --ttl 10m | ssh new-machine 'umask 077; cat > /root/chengdu-1b.token'
+  dujiang join /root/chengdu-1b.token --control https://10.1.0.11:7000   on the new host")]
 struct Create {
-    /// The data center
+    /// The host; see `dujiang host add`
     #[arg(long)]
-    dc: DcId,
+    host: HostId,
     /// Lifetime of the token
     #[arg(long, value_name = "TIME", default_value = "1h", value_parser = parse_duration)]
     ttl: Duration,
@@ -107,34 +107,36 @@ fn create(args: &Create, context: &Context, client: &Client) -> Result<(), Failu
     let pki_error = |error: dujiang_pki::Error| Failure::because("cannot create the token", &error);
     let key = SigningRequest::new().map_err(pki_error)?;
     let ttl_s = u32::try_from(args.ttl.as_secs()).unwrap_or(u32::MAX);
-    let request = JoinTokenRequest { dc: args.dc.clone(), ttl_s, request: key.pem().to_owned() };
+    let request = JoinTokenRequest { host: args.host.clone(), ttl_s, request: key.pem().to_owned() };
     let reply: JoinTokenResponse = context.call(client.post("/v1/tokens", &request))?;
     let bundle = Bundle::from_response(&key, reply.certificate.certificate, reply.certificate.ca_certificate);
     let secret = bundle.and_then(dujiang_pki::JoinToken::new).map_err(pki_error)?;
     if let Some(out) = &args.out {
         token::write(&secret, out)?;
     }
-    let JoinToken { id, dc, expires_at, pending_approval: awaits, .. } = &reply.token;
+    let JoinToken { id, host, expires_at, pending_approval: awaits, .. } = &reply.token;
     if let Some(operation) = awaits {
         eprintln!("the token requires approval by another user: dujiang approve {operation}");
+    }
+    if args.output == Format::Table {
+        eprintln!("on {host}, run: dujiang join TOKEN_FILE --control {}", reply.control.join(","));
     }
     match (args.output, &args.out) {
         (Format::Json, Some(out)) => output::json(&json!({"token": reply.token, "file": out})),
         (Format::Json, None) => output::json(&json!({"token": reply.token, "secret": secret.to_line()})),
-        (Format::Table, Some(out)) => output::line(format_args!(
-            "{id} admits one agent for {dc} until {expires_at:.0}: {}",
-            out.display()
-        )),
+        (Format::Table, Some(out)) => {
+            output::line(format_args!("{id} admits {host} until {expires_at:.0}: {}", out.display()))
+        }
         // Only the token goes to standard output, so that it can be piped.
         (Format::Table, None) => {
-            eprintln!("{id} admits one agent for {dc} until {expires_at:.0}");
+            eprintln!("{id} admits {host} until {expires_at:.0}");
             output::line(secret.to_line())
         }
     }
 }
 
 fn table(tokens: &[JoinToken], now: Timestamp) -> Table {
-    let mut table = Table::new(&["TOKEN", "DATA CENTER", "CREATED BY", "CREATED", "EXPIRES", "USED"]);
+    let mut table = Table::new(&["TOKEN", "HOST", "CREATED BY", "CREATED", "EXPIRES", "USED"]);
     for token in tokens {
         let used = match &token.used {
             Some(used) => Cell::new(format!("{:.0}", used.at), Tone::Good),
@@ -144,7 +146,7 @@ fn table(tokens: &[JoinToken], now: Timestamp) -> Table {
         };
         table.row([
             token.id.as_str().into(),
-            token.dc.as_str().into(),
+            token.host.as_str().into(),
             token.created_by.as_str().into(),
             format!("{:.0}", token.created_at).into(),
             format!("{:.0}", token.expires_at).into(),

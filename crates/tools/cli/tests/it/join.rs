@@ -11,14 +11,15 @@ use nix::unistd::Pid;
 use serde_json::Value;
 use tokio::process::Command;
 
-use crate::support::{DEADLINE, PLATFORM, SECRET, TestServer, data_center, dujiang};
+use crate::support::{DEADLINE, PLATFORM, TestServer, data_center, dujiang};
 
 /// An agent that is stopped gracefully on drop, together with its gateway.
 struct Agent(std::process::Child);
 
 impl Agent {
-    fn start(command: Command, data: &Path) -> Self {
-        let mut command = command.into_std();
+    fn start(data: &Path) -> Self {
+        let mut command = dujiang().into_std();
+        command.arg("agent").arg("--data").arg(data);
         let log = std::fs::File::create(data.join("agent.log")).unwrap();
         Self(command.stderr(log).spawn().unwrap())
     }
@@ -38,13 +39,27 @@ impl TestServer {
         serde_json::from_slice::<Value>(&listed.stdout).unwrap()["items"].take()
     }
 
-    /// Builds the command of an agent with its own empty data directory.
-    fn agent(&self, dc: &str, data: &Path, token: &Path) -> Command {
+    /// Builds the command that joins with its own empty data directory.
+    fn join(&self, data: &Path, token: &Path) -> Command {
         let mut command = dujiang();
-        command.arg("--data").arg(data);
-        command.args(["agent", "--dc", dc, "--control", &self.control, "--join"]).arg(token);
-        command.stdout(Stdio::null()).stderr(Stdio::piped());
+        command.arg("--data").arg(data).args(["join", "--no-start", "--control", &self.control]).arg(token);
+        command.stdout(Stdio::piped()).stderr(Stdio::piped());
         command
+    }
+}
+
+/// A directory that PostgreSQL's user can traverse.
+fn machine() -> tempfile::TempDir {
+    let dir = tempfile::tempdir().unwrap();
+    std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
+    dir
+}
+
+async fn wait_for(file: &Path) {
+    let start = Instant::now();
+    while !file.exists() {
+        assert!(start.elapsed() < DEADLINE, "{} is not written", file.display());
+        tokio::time::sleep(Duration::from_millis(50)).await;
     }
 }
 
@@ -52,64 +67,36 @@ impl TestServer {
 async fn join_token_admits_one_agent() {
     let server = TestServer::start().await;
     server.apply(&data_center("chengdu-1", 93, "dmz")).await;
-    let token = server.dir.path().join("chengdu-1.token");
-    let created = server
-        .as_operator(&[
-            "token",
-            "create",
-            "--dc",
-            "chengdu-1",
-            "--ttl",
-            "10m",
-            "--out",
-            token.to_str().unwrap(),
-        ])
-        .await;
+    server.expect("host add h1 --dc chengdu-1 --address 127.0.93.5", 0, "hosts/h1 created").await;
+    let token = server.dir.path().join("h1.token");
+    let create = ["token", "create", "--host", "h1", "--ttl", "10m", "--out", token.to_str().unwrap()];
+    let created = server.as_operator(&create).await;
     assert!(created.status.success(), "{created:?}");
-    let again =
-        server.as_operator(&["token", "create", "--dc", "chengdu-1", "--out", token.to_str().unwrap()]).await;
-    assert_eq!(again.status.code(), Some(2), "nothing is overwritten");
+    assert_eq!(server.as_operator(&create).await.status.code(), Some(2), "nothing is overwritten");
     assert_eq!(std::fs::metadata(&token).unwrap().permissions().mode() & 0o777, 0o600);
 
-    // A token for another data center is rejected before it is sent.
-    let elsewhere = tempfile::tempdir().unwrap();
-    let rejected = server.agent("chengdu-2", elsewhere.path(), &token).output().await.unwrap();
-    assert!(!rejected.status.success());
-    let output_text = String::from_utf8_lossy(&rejected.stderr).into_owned();
-    assert!(output_text.contains("is not for chengdu-2"), "{output_text}");
-
-    let machine = tempfile::tempdir().unwrap();
-    let agent = Agent::start(server.agent("chengdu-1", machine.path(), &token), machine.path());
-    let identity = machine.path().join("dc/chengdu-1/identity/agent.pem");
-    let start = Instant::now();
-    while server.tokens().await[0]["used"].is_null() || !identity.exists() {
-        assert!(start.elapsed() < DEADLINE, "the agent does not join");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
-    let secret = machine.path().join("secret");
-    assert_eq!(std::fs::read_to_string(&secret).unwrap(), SECRET);
-    assert_eq!(std::fs::metadata(&secret).unwrap().permissions().mode() & 0o777, 0o600);
+    let host = machine();
+    let joining = server.join(host.path(), &token).spawn().unwrap();
+    wait_for(&host.path().join("host.json")).await;
+    let agent = Agent::start(host.path());
+    let joined = joining.wait_with_output().await.unwrap();
+    assert!(joined.status.success(), "{joined:?}");
+    assert!(!host.path().join("secret").exists() && !host.path().join("ca").exists());
+    let identity = host.path().join("dc/chengdu-1/identity/agent.pem");
     let name = Bundle::read(&identity).unwrap().name().unwrap().to_string();
-    assert_eq!(name, format!("spiffe://{PLATFORM}/dc/chengdu-1/agent"));
-    // The agent uses its certificate to obtain those of its data center's processes.
-    while !identity.with_file_name("gateway.pem").exists() {
-        assert!(start.elapsed() < DEADLINE, "the gateway's certificate is not issued");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    assert_eq!(name, format!("spiffe://{PLATFORM}/dc/chengdu-1/host/h1/agent"));
+    // The agent uses its certificate to obtain those of its host's processes.
+    wait_for(&identity.with_file_name("gateway.pem")).await;
     let tokens = server.tokens().await;
-    assert_eq!((&tokens[0]["created_by"], &tokens[0]["dc"]), (&"zhang".into(), &"chengdu-1".into()));
-    drop(agent);
+    assert_eq!((&tokens[0]["created_by"], &tokens[0]["host"]), (&"zhang".into(), &"h1".into()));
 
-    // A used token is rejected, and the restarted agent does not need it.
-    let attacker = tempfile::tempdir().unwrap();
-    let rejected = server.agent("chengdu-1", attacker.path(), &token).output().await.unwrap();
+    // A used token is rejected, and neither a repeated join nor a restarted agent needs it.
+    let rejected = server.join(machine().path(), &token).output().await.unwrap();
     let output_text = String::from_utf8_lossy(&rejected.stderr).into_owned();
     assert!(!rejected.status.success() && output_text.contains("works once"), "{output_text}");
-    let _agent = Agent::start(server.agent("chengdu-1", machine.path(), &token), machine.path());
+    assert!(server.join(host.path(), &token).output().await.unwrap().status.success());
+    drop(agent);
     std::fs::remove_file(identity.with_file_name("gateway.pem")).unwrap();
-    let start = Instant::now();
-    while !identity.with_file_name("gateway.pem").exists() {
-        assert!(start.elapsed() < DEADLINE, "the agent does not restart");
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    let _agent = Agent::start(host.path());
+    wait_for(&identity.with_file_name("gateway.pem")).await;
 }

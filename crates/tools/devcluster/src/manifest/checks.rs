@@ -81,6 +81,7 @@ impl Checker {
     pub(super) fn run(mut self, file: &ManifestFile, manifest: &Manifest, checks: Checks) -> Vec<FieldError> {
         self.check_control_plane(file, manifest);
         self.check_networks(file, manifest);
+        self.check_hosts(manifest);
         self.check_slot_coverage(manifest);
         for error in manifest.oidc.iter().flat_map(dujiang_api::config::OidcConfig::validate) {
             self.add(format!("auth.oidc.{}", error.field), error.message);
@@ -156,6 +157,28 @@ impl Checker {
             if !network.is_loopback() && !file.allow_non_loopback {
                 self.add(field, format!("{network} is not a loopback network; {LOOPBACK_REMEDY}"));
             }
+        }
+    }
+
+    fn check_hosts(&mut self, manifest: &Manifest) {
+        let hosts = manifest.declared_hosts.values();
+        if hosts.len() == 0 || self.has_skipped_entries {
+            return;
+        }
+        if manifest.control != ControlPlane::Replicated {
+            self.add("control", "an installation on hosts needs `store: etcd`");
+        }
+        if manifest.witness.is_some() {
+            self.add("witness", "is supported only without `hosts`; remove it");
+        }
+        if hosts.clone().filter(|host| host.control).count() < MEMBERS_MIN {
+            self.add(
+                "hosts",
+                format!("set `control: true` on {MEMBERS_MIN} hosts in different data centers"),
+            );
+        }
+        for dc in manifest.data_centers.keys().filter(|dc| hosts.clone().all(|host| host.dc != **dc)) {
+            self.add("hosts", format!("{dc} has no host; add one"));
         }
     }
 

@@ -9,6 +9,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 
 use dujiang_api::config::AccessSpec;
+use dujiang_api::host::HostSpec;
 use dujiang_api::ids::check_name;
 use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::resource::API_VERSION;
@@ -67,7 +68,7 @@ fn load(root: &Value, source: &str, checks: Checks) -> Result<Manifest, Vec<Fiel
     };
     // By default the console shares the API's host, unless that would expose plain HTTP.
     let console_host = file.control.listen.filter(|api| file.console.tls.is_some() || api.ip().is_loopback());
-    let default_console = console_host.map(|api| SocketAddr::new(api.ip(), DataCenterSpec::PORT_CONSOLE));
+    let default_console = console_host.map(|api| SocketAddr::new(api.ip(), HostSpec::PORT_CONSOLE));
     let lifetime_s = file.identities.as_ref().map(|identities| identities.lifetime.0);
     let unit_defaults = json!({"failover": file.production.then_some(FailoverPolicy::Strict)});
 
@@ -87,6 +88,11 @@ fn load(root: &Value, source: &str, checks: Checks) -> Result<Manifest, Vec<Fiel
         identities: lifetime_s
             .map_or_else(IssuancePolicy::default, |lifetime_s| IssuancePolicy { lifetime_s }),
         data_centers: loader.data_centers(&file),
+        declared_hosts: if file.hosts.is_empty() {
+            BTreeMap::new()
+        } else {
+            loader.list("hosts", &file.hosts, &Value::Null)
+        },
         applications: loader.list("applications", &file.applications, &Value::Null),
         units: loader.list("units", &file.units, &unit_defaults),
         resources: loader.resources(&file.resources),

@@ -10,4 +10,5 @@ pub(crate) mod tests;
 
 pub use checks::Checks;
 pub use diagnostics::{Diagnostic, InvalidManifest};
+pub(crate) use model::simulated_host;
 pub use model::{ControlPlane, MEMBERS_MIN, Manifest, Witness};

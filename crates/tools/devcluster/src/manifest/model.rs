@@ -5,9 +5,10 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use dujiang_api::config::{AccessSpec, OidcConfig};
+use dujiang_api::host::{HostCapacity, HostSpec};
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec, Network};
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{AppId, DcId, Document, PlatformId, UnitId};
+use dujiang_api::{AppId, DcId, Document, HostId, PlatformId, UnitId};
 use dujiang_evidence::SignatureAlgorithm;
 use dujiang_pki::{IssuancePolicy, ServerCertificate};
 use serde::Deserialize;
@@ -37,6 +38,8 @@ pub struct Manifest {
     pub identities: IssuancePolicy,
     /// Data centers by name.
     pub data_centers: BTreeMap<DcId, DataCenterSpec>,
+    /// The servers of an installation; empty for a platform that `up` simulates. See [`Self::hosts`].
+    pub declared_hosts: BTreeMap<HostId, HostSpec>,
     /// Applications by name.
     pub applications: BTreeMap<AppId, ApplicationSpec>,
     /// Units by name.
@@ -76,15 +79,41 @@ pub enum ControlPlane {
     Replicated,
 }
 
+/// The one host that `up` simulates for a data center, at the first address of its network.
+pub(crate) fn simulated_host(dc: &DcId, network: Network, control: bool) -> HostSpec {
+    HostSpec { dc: dc.clone(), address: network.host(1), control, capacity: HostCapacity::default() }
+}
+
 impl Manifest {
+    /// The declared hosts, or else one per data center that is named after it.
+    pub fn hosts(&self) -> BTreeMap<HostId, HostSpec> {
+        if !self.declared_hosts.is_empty() {
+            return self.declared_hosts.clone();
+        }
+        let members = self.all_member_names();
+        let is_member = |dc| self.control == ControlPlane::Replicated && members.contains(dc);
+        self.data_centers
+            .iter()
+            .map(|(dc, spec)| (dc.into(), simulated_host(dc, spec.network, is_member(dc))))
+            .collect()
+    }
+
+    /// The base URL of each host's gateway.
+    pub fn gateway_urls(&self) -> BTreeMap<HostId, String> {
+        let url = |(name, host): (_, HostSpec)| {
+            Some((name, host.gateway_url(&self.data_centers.get(&host.dc)?.gateway)))
+        };
+        self.hosts().into_iter().filter_map(url).collect()
+    }
+
     /// URLs of the control servers, starting with the one in `preferred`.
     pub fn control_urls(&self, preferred: Option<&DcId>) -> Vec<String> {
         if let ControlPlane::Single(address) = self.control {
             return vec![format!("https://{address}")];
         }
-        let mut dcs: Vec<_> = self.member_specs().collect();
-        dcs.sort_by_key(|(dc, _)| Some(*dc) != preferred);
-        dcs.into_iter().map(|(_, spec)| format!("https://{}", spec.control_address())).collect()
+        let mut dcs: Vec<_> = self.control_hosts().collect();
+        dcs.sort_by_key(|host| Some(&host.dc) != preferred);
+        dcs.into_iter().map(|host| format!("https://{}", host.control_address())).collect()
     }
 
     /// URLs of the console. With TLS, they use the certificate's host names other than wildcards.
@@ -93,7 +122,7 @@ impl Manifest {
         let addresses: Vec<SocketAddr> = match self.control {
             ControlPlane::Single(_) => self.console.into_iter().collect(),
             ControlPlane::Replicated => {
-                self.member_specs().filter_map(|(_, dc)| dc.console_address(tls)).collect()
+                self.control_hosts().filter_map(|host| HostSpec::console_address(host.address, tls)).collect()
             }
         };
         let Some(port) = addresses.first().map(SocketAddr::port) else { return Vec::new() };
@@ -111,11 +140,10 @@ impl Manifest {
 
     /// The etcd members and their addresses; empty with a single control server.
     pub fn members(&self) -> BTreeMap<DcId, IpAddr> {
-        let dcs = self.data_centers.iter().map(|(dc, spec)| (dc, spec.network));
-        dcs.chain(self.witness.iter().map(|witness| (&witness.name, witness.network)))
-            .filter(|(name, _)| self.control == ControlPlane::Replicated && self.member_names.contains(*name))
-            .map(|(name, network)| (name.clone(), network.host(DataCenterSpec::HOST_MAIN)))
-            .collect()
+        let witness = self.witness.iter().map(|it| simulated_host(&it.name, it.network, true));
+        let witness = witness
+            .filter(|it| self.control == ControlPlane::Replicated && self.member_names.contains(&it.dc));
+        self.control_hosts().chain(witness).map(|host| (host.dc, host.address)).collect()
     }
 
     /// The members of a complete etcd cluster: every data center, or the witness and each region's first one.
@@ -128,8 +156,9 @@ impl Manifest {
         regions.into_values().chain([&witness.name]).cloned().collect()
     }
 
-    fn member_specs(&self) -> impl Iterator<Item = (&DcId, &DataCenterSpec)> {
-        self.data_centers.iter().filter(|(dc, _)| self.member_names.contains(*dc))
+    /// The hosts that run a control server now.
+    fn control_hosts(&self) -> impl Iterator<Item = HostSpec> {
+        self.hosts().into_values().filter(|host| host.control && self.member_names.contains(&host.dc))
     }
 
     /// The listen addresses and their purposes, except those that a launcher binds in another namespace.
@@ -146,20 +175,23 @@ impl Manifest {
             }
         };
         for (dc, host) in self.members() {
-            let ports = [DataCenterSpec::PORT_ETCD, DataCenterSpec::PORT_ETCD_PEER];
+            let ports = [HostSpec::PORT_ETCD, HostSpec::PORT_ETCD_PEER];
             add(&dc, "etcd member", &ports.map(|port| SocketAddr::new(host, port)));
-            if let Some(spec) = self.data_centers.get(&dc) {
-                add(&dc, "control server", &[spec.control_address()]);
-                add(&dc, "console", spec.console_address(self.console_tls.is_some()).as_slice());
+            if self.data_centers.contains_key(&dc) {
+                add(&dc, "control server", &[SocketAddr::new(host, HostSpec::PORT_CONTROL)]);
+                add(&dc, "console", HostSpec::console_address(host, self.console_tls.is_some()).as_slice());
             }
         }
-        for (dc, spec) in &self.data_centers {
+        for spec in self.hosts().values() {
+            let dc = &spec.dc;
+            let clients = self.data_centers.get(dc).map(|dc| spec.socket(dc.gateway.port));
             add(dc, "agent", &[spec.agent_address()]);
-            add(dc, "gateway", &[spec.gateway_address(), spec.mesh_address(), spec.gateway_admin_address()]);
+            add(dc, "gateway", clients.as_slice());
+            add(dc, "gateway", &[spec.mesh_address(), spec.gateway_admin_address()]);
             add(dc, "telemetry collector", &[spec.telemetry_address()]);
             add(dc, "Prometheus or Alertmanager", &spec.engine_addresses());
             for (name, unit) in self.units.iter().filter(|(_, unit)| unit.replicas.contains(dc)) {
-                add(dc, &format!("{name} database"), &[spec.database_address(unit.port)]);
+                add(dc, &format!("{name} database"), unit.port.map(|port| spec.socket(port)).as_slice());
             }
             for (name, app) in self.applications.iter().filter(|(_, app)| app.data_centers.contains(dc)) {
                 for index in (0..app.instances).filter(|&index| app.port.checked_add(index).is_some()) {

@@ -34,6 +34,9 @@ pub(super) struct ManifestFile {
     /// The default `telemetry` of every data center.
     pub(super) telemetry: Option<Value>,
     pub(super) regions: Vec<Region>,
+    /// The servers of an installation. Without any, `up` simulates one per data center.
+    #[serde(default)]
+    pub(super) hosts: Vec<Entry>,
     pub(super) witness: Option<Witness>,
     pub(super) applications: Vec<Entry>,
     pub(super) units: Vec<Entry>,

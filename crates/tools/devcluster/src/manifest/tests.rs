@@ -62,7 +62,10 @@ fn parses_example() {
     assert_eq!(manifest.control_urls(None), ["https://127.0.1.1:7000"]);
     let guiyang = &manifest.data_centers[&dc("guiyang-1")];
     assert_eq!(
-        (guiyang.region.as_str(), &*guiyang.gateway_address().to_string()),
+        (
+            guiyang.region.as_str(),
+            &*manifest.hosts()[&"guiyang-1".parse().unwrap()].socket(guiyang.gateway.port).to_string()
+        ),
         ("guiyang", "127.0.21.1:8080")
     );
     let homes: Vec<_> =
@@ -186,7 +189,7 @@ fn rejects_other_files_with_one_error() {
 fn secures_client_traffic_by_default() {
     let gateway = |fields| with("threads: 1", &format!("threads: 1, {fields}"));
     let manifest = parse(&gateway("plain_http: true"));
-    let urls: Vec<_> = manifest.data_centers.into_values().map(|dc| dc.gateway_url()).collect();
+    let urls: Vec<_> = manifest.gateway_urls().into_values().collect();
     assert_eq!(urls, ["http://127.0.11.1:8080", "https://127.0.12.1:8080", "https://127.0.21.1:8080"]);
     let production = in_production(&example());
     assert_error(&plus("production: true"), "applications[0].auth", "is required in production");

@@ -58,19 +58,27 @@ pub(super) async fn create_cluster(
     if !written.into_iter().map(|entry| (entry.key, entry.value)).eq(entries.iter().cloned()) {
         return Err(Failure::failed("the new store differs from the records written to it"));
     }
-    let mut save = Command::new(ETCDCTL);
-    save.args(["--endpoints", &etcd.endpoint]).args(etcd.files.client_options());
-    run_etcdctl(save.args(["snapshot", "save"]).arg(&snapshot)).await?;
+    etcdctl(|save| {
+        save.args(["--endpoints", &etcd.endpoint]).args(etcd.files.client_options());
+        save.args(["snapshot", "save"]).arg(&snapshot)
+    })
+    .await?;
     etcd.stop().await?;
 
     let cluster: Vec<String> = members.iter().map(|(dc, &host)| format!("{dc}={}", peer_url(host))).collect();
     for (dc, &host) in members {
-        let mut restore = Command::new(ETCDCTL);
-        restore.args(["snapshot", "restore"]).arg(&snapshot).arg("--data-dir").arg(staging.join(dc.as_str()));
-        restore.args(["--name", dc.as_str(), "--initial-cluster", &cluster.join(",")]);
-        restore.args(["--initial-advertise-peer-urls", &peer_url(host)]);
-        // A new cluster token keeps members of the replaced cluster from joining.
-        run_etcdctl(restore.args(["--initial-cluster-token", &format!("dujiang-{revision}")])).await?;
+        etcdctl(|restore| {
+            restore
+                .args(["snapshot", "restore"])
+                .arg(&snapshot)
+                .arg("--data-dir")
+                .arg(staging.join(dc.as_str()));
+            restore.args(["--name", dc.as_str(), "--initial-cluster", &cluster.join(",")]);
+            restore.args(["--initial-advertise-peer-urls", &peer_url(host)]);
+            // A new cluster token keeps members of the replaced cluster from joining.
+            restore.args(["--initial-cluster-token", &format!("dujiang-{revision}")])
+        })
+        .await?;
     }
     Ok(())
 }
@@ -135,18 +143,19 @@ fn identities(data: &DataDir, dir: &Path, name: &DcId) -> Result<(EtcdFiles, Ide
     Ok((EtcdFiles::of(&file)?, Identity::from_ca(ca, &client, &[])?))
 }
 
-async fn run_etcdctl(command: &mut Command) -> Result<(), Failure> {
-    command.env("ETCDCTL_API", "3").stdin(Stdio::null()).kill_on_drop(true);
+/// Runs etcdctl with the arguments that `configure` adds, and returns its standard output.
+pub(crate) async fn etcdctl(
+    configure: impl FnOnce(&mut Command) -> &mut Command,
+) -> Result<Vec<u8>, Failure> {
+    let mut command = Command::new(ETCDCTL);
+    configure(&mut command).env("ETCDCTL_API", "3").stdin(Stdio::null()).kill_on_drop(true);
     let output = timeout(SNAPSHOT_TIMEOUT, command.output()).await;
-    let output = output.map_err(|_| Failure::failed("etcdctl snapshot timed out"))?.map_err(|e| {
+    let output = output.map_err(|_| Failure::failed("etcdctl timed out"))?.map_err(|e| {
         Failure::because(format!("cannot run {ETCDCTL}"), &e)
             .hint("install it with `apt-get install etcd-client`")
     })?;
     if output.status.success() {
-        return Ok(());
+        return Ok(output.stdout);
     }
-    Err(Failure::failed(format!(
-        "etcdctl snapshot failed: {}",
-        String::from_utf8_lossy(&output.stderr).trim()
-    )))
+    Err(Failure::failed(format!("etcdctl failed: {}", String::from_utf8_lossy(&output.stderr).trim())))
 }

@@ -6,5 +6,6 @@ pub mod recovery;
 mod replace;
 
 pub use authn::authenticate;
+pub(crate) use etcd::etcdctl;
 pub(crate) use replace::resume;
 pub use replace::{Replacement, restore};

@@ -7,21 +7,21 @@ use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use dujiang_client::Client;
-use dujiang_service::{files, logging};
+use dujiang_service::logging;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tokio::time::sleep;
 
 use super::children::{self, Children, POWER_POLL_INTERVAL};
-use super::identities::{Issuer, RENEWAL_INTERVAL};
 use super::{merge, preflight, readiness};
 use crate::data_dir::{
-    ACCESS_FILE, DataDir, Lock, MANIFEST_FILE, OIDC_FILE, RUN_STATE_FILE, RunState, SUPERVISOR_LOG, VERSION,
+    DataDir, HOST_FILE, Lock, MANIFEST_FILE, RUN_STATE_FILE, RunState, SUPERVISOR_LOG, VERSION,
 };
 use crate::failure::Failure;
+use crate::identities::{Issuer, RENEWAL_INTERVAL};
 use crate::manifest::{Checks, ControlPlane, Manifest};
-use crate::{evidence_key, store};
+use crate::store;
 
 /// The progress message during shutdown.
 pub const STOPPING: &str = "stopping gateways and applications, then databases, then the control plane";
@@ -81,6 +81,10 @@ impl Supervisor {
             }
         };
         let mut manifest = Manifest::read(&file, Checks::Host)?;
+        if !manifest.declared_hosts.is_empty() || options.data.join(HOST_FILE).exists() {
+            return Err(Failure::usage("`up` simulates its own hosts, but this platform is installed on real ones")
+                .hint("use `dujiang init` and `systemctl start dujiang`, or a manifest without `hosts` and another --data DIR"));
+        }
         let data = DataDir::prepare(&options.data)?;
         preflight::check_postgres(&data.join("dc"))?;
         let Ok(lock) = data.lock()? else { return Ok(None) };
@@ -116,16 +120,10 @@ impl Supervisor {
             platform: manifest.platform.to_string(),
         };
         data.write(RUN_STATE_FILE, &state)?;
-        evidence_key::load_or_generate(data.path(), Some(manifest.evidence))?;
-        manifest.oidc.as_ref().map_or_else(|| data.remove(OIDC_FILE), |oidc| data.write(OIDC_FILE, oidc))?;
-        data.write(ACCESS_FILE, &manifest.access)?;
+        merge::write_settings(manifest, data)?;
         self.start_control(reporter).await?;
         reporter.progress("applying the manifest");
         let effective = merge::apply(client, manifest, data, |line| reporter.note(line)).await?;
-        // Saved only now, so that the next `up` never resumes with a rejected manifest.
-        let path = data.join(MANIFEST_FILE);
-        files::write_durably(&path, manifest.source.as_bytes(), files::MODE_PUBLIC)
-            .map_err(Failure::file("write", &path))?;
         if manifest.control != ControlPlane::Replicated {
             self.start_agents().await;
         }
@@ -147,9 +145,7 @@ impl Supervisor {
             "dc/*/log/{control,etcd}.log"
         };
         let progress = |message: &str| reporter.progress(message);
-        let elected = readiness::wait(&self.client, CONTROL_START_TIMEOUT, progress, |status| {
-            status.leader.is_empty().then(|| "the leader election".to_owned())
-        });
+        let elected = readiness::wait(&self.client, CONTROL_START_TIMEOUT, progress, readiness::leader);
         elected.await.map(drop).map_err(|reason| {
             let reason = self.children.borrow().control_error().unwrap_or(reason);
             Failure::failed(format!("the control plane did not start: {reason}"))

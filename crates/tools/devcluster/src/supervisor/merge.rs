@@ -7,16 +7,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use dujiang_api::Kind;
+use dujiang_api::host::HostSpec;
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
 use dujiang_api::status::Status;
 use dujiang_api::unit::UnitSpec;
 use dujiang_client::{Client, Precondition};
+use dujiang_service::files;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::batch::validate_batch;
-use crate::data_dir::DataDir;
+use crate::data_dir::{ACCESS_FILE, DataDir, MANIFEST_FILE, OIDC_FILE};
+use crate::evidence_key;
 use crate::failure::Failure;
 use crate::manifest::Manifest;
 
@@ -34,7 +37,7 @@ struct LastApplied {
 /// Applies the manifest's changes and reports them. Returns the manifest with the specs that are now in effect.
 ///
 /// Fails before the first write if a resource would be invalid. Idempotent, so an interrupted call can be repeated.
-pub(super) async fn apply(
+pub(crate) async fn apply(
     client: &Client,
     manifest: &Manifest,
     data: &DataDir,
@@ -44,7 +47,8 @@ pub(super) async fn apply(
     let registry = dujiang_iaas::kinds::registry();
     let others: Vec<_> =
         manifest.resources.iter().filter_map(|it| Some((&registry.find(&it.kind)?.info, it))).collect();
-    let plurals = [DataCenterSpec::PLURAL, ApplicationSpec::PLURAL, UnitSpec::PLURAL].into_iter();
+    let plurals =
+        [DataCenterSpec::PLURAL, HostSpec::PLURAL, ApplicationSpec::PLURAL, UnitSpec::PLURAL].into_iter();
     for plural in plurals.chain(others.iter().map(|(kind, _)| kind.plural.as_str())).collect::<BTreeSet<_>>()
     {
         for mut item in client.dynamic(plural).list(None).await? {
@@ -66,8 +70,10 @@ pub(super) async fn apply(
         notes: Vec::new(),
     };
     // Each kind refers to the kinds before it.
+    let data_centers = plan.add(&manifest.data_centers)?;
+    plan.add(&manifest.hosts())?;
     let effective = Manifest {
-        data_centers: plan.add(&manifest.data_centers)?,
+        data_centers,
         applications: plan.add(&manifest.applications)?,
         units: plan.add(&manifest.units)?,
         ..manifest.clone()
@@ -88,7 +94,18 @@ pub(super) async fn apply(
         client.dynamic(plural).put(name, document, *precondition).await?;
     }
     data.write(LAST_APPLIED_FILE, &plan.applied)?;
+    // Saved only now, so that the next `up` never resumes with a rejected manifest.
+    let path = data.join(MANIFEST_FILE);
+    files::write_durably(&path, manifest.source.as_bytes(), files::MODE_PUBLIC)
+        .map_err(Failure::file("write", &path))?;
     Ok(effective)
+}
+
+/// Writes the manifest's settings that control servers read from files.
+pub(crate) fn write_settings(manifest: &Manifest, data: &DataDir) -> Result<(), Failure> {
+    evidence_key::load_or_generate(data.path(), Some(manifest.evidence))?;
+    manifest.oidc.as_ref().map_or_else(|| data.remove(OIDC_FILE), |oidc| data.write(OIDC_FILE, oidc))?;
+    data.write(ACCESS_FILE, &manifest.access)
 }
 
 struct Write {
@@ -159,7 +176,7 @@ impl Plan<'_> {
                     "the manifest omits data center {dc}, which still exists"
                 ))
                 .hint(format!(
-                    "start without -f, vacate it and run `dujiang delete datacenter {dc}` first"
+                    "start without -f, vacate it, and run `dujiang delete host {dc}` and `dujiang delete datacenter {dc}` first"
                 )));
             }
             // Still the base if a later manifest has the resource again.

@@ -2,10 +2,9 @@
 
 mod children;
 pub mod first_user;
-mod identities;
 mod lifecycle;
-mod merge;
-mod preflight;
+pub(crate) mod merge;
+pub(crate) mod preflight;
 pub mod readiness;
 
 pub use lifecycle::{Options, Reporter, STOPPING, Supervisor, shut_down};

@@ -14,7 +14,7 @@ use crate::manifest::{ControlPlane, MEMBERS_MIN, Manifest};
 use crate::processes;
 
 /// Checks that PostgreSQL is installed and that its user can reach the data directory.
-pub(super) fn check_postgres(data: &Path) -> Result<(), Failure> {
+pub(crate) fn check_postgres(data: &Path) -> Result<(), Failure> {
     let checked = dujiang_postgres::Installation::find().and_then(|postgres| postgres.check_reachable(data));
     checked.map_err(|error| Failure::because("cannot run PostgreSQL", &error))
 }

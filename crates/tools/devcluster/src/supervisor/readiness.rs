@@ -83,6 +83,11 @@ pub async fn wait(
     }
 }
 
+/// Names the leader election while there is no leader.
+pub(crate) fn leader(status: &Status) -> Option<String> {
+    status.leader.is_empty().then(|| "the leader election".to_owned())
+}
+
 /// Names a unit, or a process of a reporting agent, that is not ready. Needs no manifest.
 pub fn starting(status: &Status) -> Option<String> {
     let mut instances =
@@ -96,7 +101,7 @@ pub fn starting(status: &Status) -> Option<String> {
 
 /// Instances are named after their application, with a number if there are several.
 fn of_application(instance: &str, application: &str) -> bool {
-    let rest = instance.strip_prefix(application);
+    let rest = instance.split_once('@').map_or(instance, |(name, _host)| name).strip_prefix(application);
     rest.is_some_and(|rest| {
         rest.is_empty() || rest.strip_prefix('-').is_some_and(|n| n.bytes().all(|b| b.is_ascii_digit()))
     })

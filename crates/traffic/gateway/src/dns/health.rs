@@ -1,11 +1,11 @@
-//! Health checks of other data centers' gateways, which decide whether DNS advertises them.
+//! Health checks of the other gateways, which decide whether DNS advertises them.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::DcId;
+use dujiang_api::HostId;
 use dujiang_api::dns::DnsTable;
 use futures_util::future::join_all;
 use tokio::sync::watch;
@@ -14,43 +14,43 @@ use tokio::time::{MissedTickBehavior, interval};
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 /// Far above the round trip time between regions.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(800);
-/// Consecutive failures before a data center counts as unreachable.
+/// Consecutive failures before a gateway counts as unreachable.
 const FAILURE_THRESHOLD: u32 = 2;
 
-/// Probes the other data centers forever and publishes the unreachable ones.
-pub(super) async fn probe_data_centers(
-    local_dc: DcId,
+/// Probes the other gateways forever and publishes the unreachable ones.
+pub(super) async fn probe_gateways(
+    local_host: HostId,
     client: reqwest::Client,
     dns_table: watch::Receiver<Option<Arc<DnsTable>>>,
-    unreachable: watch::Sender<Arc<BTreeSet<DcId>>>,
+    unreachable: watch::Sender<Arc<BTreeSet<HostId>>>,
 ) {
-    let mut failures: BTreeMap<DcId, u32> = BTreeMap::new();
+    let mut failures: BTreeMap<HostId, u32> = BTreeMap::new();
     let mut tick = interval(PROBE_INTERVAL);
     tick.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         tick.tick().await;
         let Some(zone) = dns_table.borrow().clone() else { continue };
-        let others = zone.data_centers.iter().filter(|(dc, _)| **dc != local_dc);
-        let request = others.map(|(dc, data_center)| {
+        let others = zone.gateways.iter().filter(|(host, _)| **host != local_host);
+        let request = others.map(|(host, gateway)| {
             let client = &client;
-            async move { (dc.clone(), is_ready(client, data_center.health).await) }
+            async move { (host.clone(), is_ready(client, gateway.health).await) }
         });
-        let results: Vec<(DcId, bool)> = join_all(request).await;
-        failures.retain(|dc, _| zone.data_centers.contains_key(dc));
-        for (dc, ready) in results {
-            let count = failures.entry(dc).or_default();
+        let results: Vec<(HostId, bool)> = join_all(request).await;
+        failures.retain(|host, _| zone.gateways.contains_key(host));
+        for (host, ready) in results {
+            let count = failures.entry(host).or_default();
             *count = if ready { 0 } else { count.saturating_add(1) };
         }
-        let current: BTreeSet<DcId> = failures
+        let current: BTreeSet<HostId> = failures
             .iter()
             .filter(|(_, count)| **count >= FAILURE_THRESHOLD)
-            .map(|(dc, _)| dc.clone())
+            .map(|(host, _)| host.clone())
             .collect();
         unreachable.send_if_modified(|before| {
             if **before == current {
                 return false;
             }
-            tracing::warn!(unreachable = ?current, "the set of data centers excluded from DNS changed");
+            tracing::warn!(unreachable = ?current, "the set of gateways excluded from DNS changed");
             *before = Arc::new(current);
             true
         });

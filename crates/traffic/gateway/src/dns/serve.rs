@@ -6,7 +6,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use dujiang_api::DcId;
+use dujiang_api::HostId;
 use dujiang_api::dns::DnsTable;
 use hickory_proto::op::Message;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
@@ -28,7 +28,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Configuration of the DNS server.
 pub(crate) struct Server {
-    pub(crate) local_dc: DcId,
+    pub(crate) local_host: HostId,
     /// Address to listen on.
     pub(crate) host: IpAddr,
     /// The zone; `None` while DNS is not configured.
@@ -39,9 +39,9 @@ pub(crate) struct Server {
 
 /// State shared by the listeners.
 struct ZoneState {
-    local_dc: DcId,
+    local_host: HostId,
     dns_table: watch::Receiver<Option<Arc<DnsTable>>>,
-    unreachable: watch::Receiver<Arc<BTreeSet<DcId>>>,
+    unreachable: watch::Receiver<Arc<BTreeSet<HostId>>>,
 }
 
 impl ZoneState {
@@ -55,7 +55,7 @@ impl ZoneState {
             &QueryContext {
                 dns_table: &dns_table,
                 unreachable: &unreachable,
-                local_dc: &self.local_dc,
+                local_host: &self.local_host,
                 client_ip,
                 random,
             },
@@ -68,14 +68,14 @@ pub(crate) async fn run(server: Server) {
     let (unreachable, unreachable_rx) = watch::channel(Arc::default());
     let mut dns_tables = server.dns_table.clone();
     let dns_table = server.dns_table.clone();
-    let prober = tokio::spawn(health::probe_data_centers(
-        server.local_dc.clone(),
+    let prober = tokio::spawn(health::probe_gateways(
+        server.local_host.clone(),
         server.client,
         dns_table,
         unreachable,
     ));
     let state = Arc::new(ZoneState {
-        local_dc: server.local_dc,
+        local_host: server.local_host,
         dns_table: server.dns_table,
         unreachable: unreachable_rx,
     });

@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::str::FromStr;
 
-use dujiang_api::DcId;
+use dujiang_api::HostId;
 use dujiang_api::dns::DnsTable;
 use hickory_proto::op::{Edns, Message, MessageType, OpCode, Query, ResponseCode};
 use hickory_proto::rr::rdata::opt::{ClientSubnet, EdnsCode, EdnsOption, NSIDPayload};
@@ -25,9 +25,9 @@ const EXPIRE_S: i32 = 86_400;
 #[derive(Debug)]
 pub(super) struct QueryContext<'a> {
     pub(super) dns_table: &'a DnsTable,
-    /// Data centers that fail their health checks.
-    pub(super) unreachable: &'a BTreeSet<DcId>,
-    pub(super) local_dc: &'a DcId,
+    /// Gateways that fail their health checks.
+    pub(super) unreachable: &'a BTreeSet<HostId>,
+    pub(super) local_host: &'a HostId,
     pub(super) client_ip: IpAddr,
     /// Random input for weighted selection.
     pub(super) random: u64,
@@ -51,7 +51,7 @@ pub(super) fn respond(bytes: &[u8], context: &QueryContext) -> Option<(Message, 
     if let Some(edns) = &request.edns {
         bytes_max = edns.max_payload().clamp(UDP_BYTES_PLAIN, UDP_BYTES_MAX);
         subnet = trusted_subnet(edns, context);
-        response.edns = Some(reply_edns(edns, subnet, context.local_dc));
+        response.edns = Some(reply_edns(edns, subnet, context.local_host));
         if edns.version() > 0 {
             response.metadata.response_code = ResponseCode::BADVERS;
             return Some((response, bytes_max));
@@ -73,11 +73,11 @@ fn trusted_subnet(edns: &Edns, context: &QueryContext) -> Option<ClientSubnet> {
     }
 }
 
-fn reply_edns(request: &Edns, subnet: Option<ClientSubnet>, local_dc: &DcId) -> Edns {
+fn reply_edns(request: &Edns, subnet: Option<ClientSubnet>, local_host: &HostId) -> Edns {
     let mut edns = Edns::new();
     edns.set_max_payload(UDP_BYTES_MAX).set_version(0);
     if request.option(EdnsCode::NSID).is_some()
-        && let Ok(payload) = NSIDPayload::new(local_dc.as_str().as_bytes())
+        && let Ok(payload) = NSIDPayload::new(local_host.as_str().as_bytes())
     {
         edns.options_mut().insert(EdnsOption::NSID(payload));
     }
@@ -124,8 +124,8 @@ fn fill(
     let is_service = matches!(node, Node::Service | Node::Apex { is_service: true });
     if is_service && wants(RecordType::A) {
         let region = context.dns_table.region_of(subnet.unwrap_or(context.client_ip));
-        if let Some((_, data_center)) = context.dns_table.pick(region, context.unreachable, context.random)
-            && let IpAddr::V4(address) = data_center.address
+        if let Some((_, gateway)) = context.dns_table.pick(region, context.unreachable, context.random)
+            && let IpAddr::V4(address) = gateway.address
         {
             add(RData::A(A(address)));
         }
@@ -137,7 +137,7 @@ fn fill(
     }
     if matches!(node, Node::Apex { .. }) {
         if wants(RecordType::NS) {
-            for name in context.dns_table.data_centers.keys().filter_map(|dc| server_name(dc, &zone)) {
+            for name in context.dns_table.gateways.keys().filter_map(|host| server_name(host, &zone)) {
                 add(RData::NS(NS(name)));
             }
         }
@@ -164,9 +164,9 @@ fn lookup(name: &Name, zone: &Name, context: &QueryContext) -> Node {
     if spec.names.iter().any(|label| child(label).is_ok_and(|child| child == *name)) {
         return Node::Service;
     }
-    let mut servers = context.dns_table.data_centers.iter();
-    match servers.find(|(dc, _)| server_name(dc, zone).as_ref() == Some(name)) {
-        Some((_, data_center)) => Node::NameServer(data_center.address),
+    let mut servers = context.dns_table.gateways.iter();
+    match servers.find(|(host, _)| server_name(host, zone).as_ref() == Some(name)) {
+        Some((_, gateway)) => Node::NameServer(gateway.address),
         None => Node::Missing,
     }
 }
@@ -177,13 +177,13 @@ fn absolute(zone: &str) -> Result<Name, hickory_proto::ProtoError> {
     Ok(name)
 }
 
-/// Host name of a data center's name server.
-fn server_name(dc: &DcId, zone: &Name) -> Option<Name> {
-    Name::from_str(&format!("ns-{dc}")).and_then(|name| name.append_domain(zone)).ok()
+/// Host name of a gateway's name server.
+fn server_name(host: &HostId, zone: &Name) -> Option<Name> {
+    Name::from_str(&format!("ns-{host}")).and_then(|name| name.append_domain(zone)).ok()
 }
 
 fn soa(zone: &Name, context: &QueryContext) -> Option<SOA> {
-    let server = server_name(context.local_dc, zone)?;
+    let server = server_name(context.local_host, zone)?;
     let mailbox = Name::from_str("hostmaster").and_then(|name| name.append_domain(zone)).ok()?;
     // Serial numbers wrap at 32 bits (RFC 1982), so the low half of the revision suffices.
     let serial = u32::try_from(context.dns_table.serial.0 & u64::from(u32::MAX)).unwrap_or_default();

@@ -10,7 +10,7 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 
 use crate::support::{
-    Action, Fixture, Instance, RawClient, TIMEOUT, customer, dc, get, post, table, unit, wait_until,
+    Action, Fixture, Instance, RawClient, TIMEOUT, customer, get, host, post, table, unit, wait_until,
 };
 
 fn moving(version: u64, instances: &[std::net::SocketAddr], mode: Mode, epoch: u64) -> RoutingTable {
@@ -189,8 +189,8 @@ async fn holds_until_failover() {
     let closed = dujiang_service::ports::free_address();
     let instance = Instance::ok().await;
     let mut away = table(1, &[instance.address]);
-    away.units[0].home = dc("b");
-    away.mesh.insert(dc("b"), closed);
+    away.units[0].home = host("b");
+    away.mesh.insert(host("b"), closed);
     let fixture = Fixture::start(away.clone()).await;
     let mut client = RawClient::connect(fixture.clients()).await;
     client.send(post("/pay", &customer(true), None, "x")).await;
@@ -199,7 +199,7 @@ async fn holds_until_failover() {
     (electing.version, electing.units[0].mode, electing.units[0].epoch) = (Revision(2), Mode::Hold, Epoch(2));
     fixture.publish(electing).await;
     let mut elected = away;
-    (elected.version, elected.units[0].home, elected.units[0].epoch) = (Revision(3), dc("a"), Epoch(2));
+    (elected.version, elected.units[0].home, elected.units[0].epoch) = (Revision(3), host("a"), Epoch(2));
     fixture.publish(elected).await;
     assert_eq!(client.response(false).await.unwrap().status, 200);
     assert_eq!(instance.last().header("dujiang-epoch"), Some("2"));
@@ -211,8 +211,8 @@ async fn abandons_frozen_home_after_failover() {
     let frozen = Instance::start_as_gateway(move |_, _| Action::Wait(gate.clone())).await;
     let instance = Instance::ok().await;
     let mut away = table(1, &[instance.address]);
-    away.units[0].home = dc("b");
-    away.mesh.insert(dc("b"), frozen.address);
+    away.units[0].home = host("b");
+    away.mesh.insert(host("b"), frozen.address);
     let fixture =
         Fixture::start_with(away.clone(), |o| o.limits.first_byte_max = Duration::from_secs(3)).await;
     let (mut keyed, mut unkeyed) =
@@ -221,7 +221,7 @@ async fn abandons_frozen_home_after_failover() {
     unkeyed.send(post("/unkeyed", &customer(true), None, "x")).await;
     wait_until("both are sent", || frozen.requests().len() == 2).await;
     let mut elected = away;
-    (elected.version, elected.units[0].home, elected.units[0].epoch) = (Revision(2), dc("a"), Epoch(2));
+    (elected.version, elected.units[0].home, elected.units[0].epoch) = (Revision(2), host("a"), Epoch(2));
     fixture.publish(elected).await;
     assert_eq!(keyed.response(false).await.unwrap().status, 200);
     assert_eq!(unkeyed.response(false).await.unwrap().code(), Some(Code::OutcomeUnknown));

@@ -9,7 +9,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use crate::support::{
-    FakeControl, Fixture, Instance, RawClient, TIMEOUT, admin_client, authority, customer, dc, get, table,
+    FakeControl, Fixture, Instance, RawClient, TIMEOUT, admin_client, authority, customer, get, host, table,
     wait_until,
 };
 
@@ -70,11 +70,11 @@ async fn mesh_and_admin_ports_authenticate_peers() {
 async fn applications_cannot_pose_as_gateways() {
     let there = Instance::ok().await;
     let mut at_b = table(1, &[]);
-    at_b.applications.values_mut().for_each(|app| app.instances = [(dc("b"), vec![there.address])].into());
-    at_b.units.iter_mut().for_each(|unit| unit.home = dc("b"));
-    let b = Fixture::start_with(at_b.clone(), |options| options.dc = dc("b")).await;
+    at_b.applications.values_mut().for_each(|app| app.instances = [(host("b"), vec![there.address])].into());
+    at_b.units.iter_mut().for_each(|unit| unit.home = host("b"));
+    let b = Fixture::start_with(at_b.clone(), |options| options.host = host("b")).await;
     let mut at_a = at_b;
-    at_a.mesh.insert(dc("b"), b.gateway().addresses().mesh);
+    at_a.mesh.insert(host("b"), b.gateway().addresses().mesh);
     let a = Fixture::start(at_a).await;
 
     let mesh = a.gateway().addresses().mesh;
@@ -138,4 +138,16 @@ async fn rejects_impostor_control_server() {
         wait_until("the right server gets reports", || !fixture.control.reports().is_empty()).await;
         assert!(impostor.reports().is_empty(), "{} gets reports", identity.name());
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removed_host_is_rejected_on_open_connections() {
+    let instance = Instance::ok().await;
+    let fixture = Fixture::start(table(1, &[instance.address])).await;
+    let mut peer = RawClient::connect_mesh(fixture.gateway().addresses().mesh).await;
+    assert_eq!(peer.request(&get("/pay", "c")).await.status, 200);
+    let mut next = table(2, &[instance.address]);
+    next.revoked.insert(host("b"));
+    fixture.publish(next).await;
+    assert_eq!(peer.request(&get("/pay", "c")).await.code(), Some(Code::Forbidden));
 }

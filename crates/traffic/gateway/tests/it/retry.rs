@@ -6,7 +6,7 @@ use std::time::Duration;
 use dujiang_api::Code;
 use tokio::sync::Semaphore;
 
-use crate::support::{Action, Fixture, Instance, RawClient, customer, dc, get, post, table, wait_until};
+use crate::support::{Action, Fixture, Instance, RawClient, customer, get, host, post, table, wait_until};
 
 /// An instance that fails the first request only.
 async fn fails_once(first: Action) -> Instance {
@@ -151,11 +151,11 @@ async fn only_first_gateway_retries() {
     let instance = fails_once(Action::Close).await;
     let mut at_b = table(1, &[]);
     let application = at_b.applications.values_mut().next().unwrap();
-    application.instances = [(dc("b"), vec![instance.address])].into();
-    at_b.units.iter_mut().for_each(|unit| unit.home = dc("b"));
-    let b = Fixture::start_with(at_b.clone(), |options| options.dc = dc("b")).await;
+    application.instances = [(host("b"), vec![instance.address])].into();
+    at_b.units.iter_mut().for_each(|unit| unit.home = host("b"));
+    let b = Fixture::start_with(at_b.clone(), |options| options.host = host("b")).await;
     let mut at_a = at_b;
-    at_a.mesh.insert(dc("b"), b.gateway().addresses().mesh);
+    at_a.mesh.insert(host("b"), b.gateway().addresses().mesh);
     let a = Fixture::start(at_a).await;
     let mut client = RawClient::connect(a.clients()).await;
     assert_eq!(client.request(&post("/pay", &customer(true), Some("k"), "x")).await.text(), "again");
@@ -163,8 +163,9 @@ async fn only_first_gateway_retries() {
     // The home's gateway returns the error without retrying.
     let instance_2 = Instance::start(|_, _| Action::Close).await;
     let mut second = table(2, &[]);
-    second.applications.values_mut().next().unwrap().instances = [(dc("b"), vec![instance_2.address])].into();
-    second.units.iter_mut().for_each(|unit| unit.home = dc("b"));
+    second.applications.values_mut().next().unwrap().instances =
+        [(host("b"), vec![instance_2.address])].into();
+    second.units.iter_mut().for_each(|unit| unit.home = host("b"));
     b.publish(second).await;
     let mut mesh = RawClient::connect_mesh(b.gateway().addresses().mesh).await;
     assert_eq!(

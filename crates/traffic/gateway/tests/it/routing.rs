@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use crate::support::{
-    Action, FakeControl, Fixture, Instance, RawClient, customer, dc, get, post, table, unit, wait_until,
+    Action, FakeControl, Fixture, Instance, RawClient, customer, get, host, post, table, unit, wait_until,
 };
 use dujiang_api::{Code, Epoch, Revision};
 use dujiang_routing::Mode;
+use dujiang_routing::table::BackendRoute;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn adds_unit_and_epoch_headers() {
@@ -106,14 +107,14 @@ async fn forwards_over_mesh_at_most_once() {
     let (local, remote) = (Instance::ok().await, Instance::ok().await);
     let mut at_b = table(1, &[]);
     at_b.applications.values_mut().next().unwrap().instances =
-        BTreeMap::from([(dc("b"), vec![remote.address])]);
+        BTreeMap::from([(host("b"), vec![remote.address])]);
     for unit in &mut at_b.units {
-        unit.home = dc("b");
+        unit.home = host("b");
     }
-    let b = Fixture::start_with(at_b.clone(), |options| options.dc = dc("b")).await;
+    let b = Fixture::start_with(at_b.clone(), |options| options.host = host("b")).await;
     let mut at_a = at_b.clone();
-    at_a.applications.values_mut().next().unwrap().instances.insert(dc("a"), vec![local.address]);
-    at_a.mesh.insert(dc("b"), b.gateway().addresses().mesh);
+    at_a.applications.values_mut().next().unwrap().instances.insert(host("a"), vec![local.address]);
+    at_a.mesh.insert(host("b"), b.gateway().addresses().mesh);
     let a = Fixture::start(at_a.clone()).await;
 
     let mut client = RawClient::connect(a.clients()).await;
@@ -131,8 +132,8 @@ async fn forwards_over_mesh_at_most_once() {
     // Each gateway considers the other the home. The request must not loop.
     let mut conflicting = at_b;
     conflicting.version = Revision(2);
-    conflicting.units.iter_mut().for_each(|unit| unit.home = dc("a"));
-    conflicting.mesh.insert(dc("a"), a.gateway().addresses().mesh);
+    conflicting.units.iter_mut().for_each(|unit| unit.home = host("a"));
+    conflicting.mesh.insert(host("a"), a.gateway().addresses().mesh);
     b.publish(conflicting.clone()).await;
     let mut mesh = RawClient::connect_mesh(b.gateway().addresses().mesh).await;
     let hop = get("/x", &customer(true)).replace("host:", "dujiang-hop: 1\r\nhost:");
@@ -146,7 +147,7 @@ async fn forwards_over_mesh_at_most_once() {
     let mut updated = at_a.clone();
     updated.version = Revision(2);
     for unit in &mut updated.units {
-        (unit.home, unit.epoch) = (dc("a"), Epoch(2));
+        (unit.home, unit.epoch) = (host("a"), Epoch(2));
     }
     a.publish(updated).await;
     assert_eq!(client.response(false).await.unwrap().status, 200);
@@ -156,7 +157,7 @@ async fn forwards_over_mesh_at_most_once() {
     );
     // The mesh listener rejects requests for a held unit immediately; the first gateway holds them.
     conflicting.version = Revision(3);
-    conflicting.units.iter_mut().for_each(|unit| (unit.home, unit.mode) = (dc("b"), Mode::Hold));
+    conflicting.units.iter_mut().for_each(|unit| (unit.home, unit.mode) = (host("b"), Mode::Hold));
     b.publish(conflicting).await;
     assert_eq!(mesh.request(&hop).await.code(), Some(Code::UnitUnavailable));
 }
@@ -203,7 +204,7 @@ async fn survives_control_plane_outage() {
 async fn is_not_ready_without_table() {
     let dir = tempfile::tempdir().unwrap();
     let mut options = dujiang_gateway::Options::new(
-        dc("a"),
+        host("a"),
         crate::support::authority().identity("dc/a/gateway"),
         dir.path().join("routing.json"),
     );
@@ -229,7 +230,7 @@ async fn serves_from_cache_alone() {
     let cache = dir.path().join("routing.json");
     std::fs::write(&cache, serde_json::to_vec(&table(3, &[instance.address])).unwrap()).unwrap();
     let gateway = dujiang_gateway::Gateway::start(dujiang_gateway::Options::new(
-        dc("a"),
+        host("a"),
         crate::support::authority().identity("dc/a/gateway"),
         cache,
     ))
@@ -302,4 +303,38 @@ async fn reports_in_flight_and_held_requests() {
     let completed = |r: &dujiang_api::report::GatewayReport| r.requests[&unit("unit-1")].total >= 4;
     wait_until("the responses are reported", || fixture.control.reports().last().is_some_and(completed))
         .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn forwards_to_external_system_and_never_resends_writes() {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
+    let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut table = table(1, &[]);
+    table
+        .backends
+        .push(BackendRoute { address: listener.local_addr().unwrap(), prefixes: vec!["/legacy/".into()] });
+    // Responds to the first request, and closes the pooled connection upon the second.
+    let system = tokio::spawn(async move {
+        let (mut stream, mut buffer) = (listener.accept().await.unwrap().0, [0; 4096]);
+        assert!(stream.read(&mut buffer).await.unwrap() > 0 && buffer.starts_with(b"GET /legacy/1 "));
+        stream.write_all(b"HTTP/1.1 200 OK\r\ncontent-length: 2\r\n\r\nok").await.unwrap();
+        // The gateway opens a new connection if the pooled one has been idle for long.
+        tokio::select! {
+            Ok(1..) = stream.read(&mut buffer) => {}
+            other = listener.accept() => assert!(other.unwrap().0.read(&mut [0; 4096]).await.unwrap() > 0),
+        }
+        listener
+    });
+    let fixture = Fixture::start(table).await;
+    let mut client = RawClient::connect(fixture.clients()).await;
+    assert_eq!(client.request(&get("/legacy/1", "c")).await.text(), "ok");
+    assert_eq!(
+        client.request(&post("/legacy/1", "c", Some("key"), "{}")).await.code(),
+        Some(Code::OutcomeUnknown)
+    );
+    let listener = system.await.unwrap().into_std().unwrap();
+    assert!(listener.accept().is_err(), "the write was sent again");
+    drop(listener);
+    assert_eq!(client.request(&get("/legacy/1", "c")).await.status, 503);
 }

@@ -240,8 +240,14 @@ async fn stopped_plan_heals_faults() {
 
 /// Requests a drill through the API and kills the process that executes it.
 async fn assert_orphaned_drill_is_healed(cluster: &Cluster, lost: &str, off: &Path) {
-    let drill =
-        Drill { kind: DrillTarget::DataCenter, object: lost.to_owned(), moves: None, seconds: 600, rate: 60 };
+    let drill = Drill {
+        kind: DrillTarget::DataCenter,
+        object: lost.to_owned(),
+        moves: None,
+        seconds: 600,
+        rate: 60,
+        attended: false,
+    };
     let control = cluster.control().unwrap();
     let requested = control.submit(&drill).await.unwrap().metadata.name;
     let deadline = Instant::now() + TIMEOUT;

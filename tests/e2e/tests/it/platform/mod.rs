@@ -9,6 +9,7 @@ mod drift;
 mod drills;
 mod evidence;
 mod ha;
+mod hosts;
 mod invalid_requests;
 mod lifecycle;
 mod lists;

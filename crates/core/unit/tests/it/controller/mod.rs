@@ -6,6 +6,7 @@ mod flapping;
 mod forced;
 mod health;
 mod moves;
+mod placement;
 mod readiness;
 mod restored;
 mod rpo;
@@ -20,8 +21,8 @@ use dujiang_api::operation::{Move, Operation, OperationSpec, OperationState, Ope
 use dujiang_api::report::{DataState, GatewayReport, ReplicaReport, ReplicaState, StandbyReport};
 use dujiang_api::rpo::{CurrentRpo, HostStats, ReplicaStats, ReplicationLag};
 use dujiang_api::unit::{
-    BUFFERS_MB_DEFAULT, Claim, Durability, FailoverPolicy, LastFailover, Phase, SyncSet, Unit, UnitSpec,
-    UnitStatus,
+    BUFFERS_MB_DEFAULT, Claim, Durability, FailoverPolicy, FailureDomain, LastFailover, Phase, Placement,
+    SyncSet, Unit, UnitSpec, UnitStatus,
 };
 use dujiang_api::{
     AppId, ConditionStatus, DcId, Epoch, Kind as _, Lsn, OperationId, Position, Revision, UnitId,
@@ -54,11 +55,17 @@ fn unit(epoch: u64, home: &str, phase: Phase, claims: Vec<Claim>) -> Unit {
         replicas: ["a", "b", "c"].iter().map(|d| dc(d)).collect(),
         slots: vec!["0-16383".parse().unwrap()],
         durability: Durability::Synchronous,
-        port: 5401,
+        failure_domain: FailureDomain::DataCenter,
+        port: None,
         failover: FailoverPolicy::default(),
         buffers_mb: BUFFERS_MB_DEFAULT,
     };
+    let placement = [("a", "west"), ("b", "west"), ("c", "south")].map(|(name, region)| {
+        let (host, region) = (format!("{name}-host").parse().unwrap(), region.parse().unwrap());
+        (dc(name), Placement { host, port: 15_000, region, evicting: false })
+    });
     let status = UnitStatus {
+        placement: placement.into(),
         epoch: Epoch(epoch),
         home: dc(home),
         phase,

@@ -22,6 +22,9 @@ use crate::progress::Progress;
 ///
 /// Except for a region loss, a drill is an operation. In production, one that injects a fault needs four-eyes approval.
 ///
+/// From another machine, pass --control and --identity. It needs the application's hooks, and a route to the gateways and
+/// databases. Journals and evidence are then kept in ~/.local/state/dujiang.
+///
 /// Ctrl-C or `dujiang drill stop` heals the fault and reports the measurements so far. A second Ctrl-C skips the report.
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
@@ -141,8 +144,8 @@ Examples:
     /// Cancel the running drill or plan and heal its fault
     #[command(after_help = "Example:\n  dujiang drill stop")]
     Stop,
-    /// Run a drill that was requested through the API; used by the supervisor
-    #[command(hide = true)]
+    /// Run a drill that was requested in the console; `dujiang up` does this by itself
+    #[command(after_help = "Example:\n  dujiang drill execute drill-20261201-090000-3fa9c1")]
     Execute {
         /// The operation
         operation: OperationId,
@@ -173,23 +176,17 @@ struct CommonArgs {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let (data, spinner) = (context.data(), Progress::new());
+    let (data, spinner) = (&context.drill_dir()?, Progress::new());
     let progress = |message: &str| spinner.update(message);
     let drill = |scenario: Scenario, duration: &Option<Duration>, common: &CommonArgs| {
         let report = context.block_on(run_exclusive(data, async |cancel| {
-            let environment = scenario.environment(data, common.application.as_deref())?;
+            let client = context.local_client()?;
+            let environment = scenario.environment(&client, data, common.application.as_deref()).await?;
             let load = LoadSpec { rate: common.rate, keys: common.keys, seed: common.seed };
             let mut options =
                 Options { load, duration: *duration, ..Options::new(data, &environment.application, cancel) };
             options.journal = common.journal.clone().unwrap_or(options.journal);
-            dujiang_drill::request_and_run(
-                &context.local_client()?,
-                &environment,
-                &scenario,
-                &options,
-                &progress,
-            )
-            .await
+            dujiang_drill::request_and_run(&client, &environment, &scenario, &options, &progress).await
         }));
         spinner.clear();
         print::report(&report?, common.strict, args.output)

@@ -15,7 +15,7 @@ use crate::table::Table;
 #[command(after_help = "\
 A former primary with diverged WAL writes a loss manifest before it is rewound. This command decodes the manifests with the
 application's loss decoder and compares them with the gateways' response journals and the current primary. An interval whose
-commits can be neither proven replicated nor listed is reported as unknown. Needs the platform's data directory.
+commits can be neither proven replicated nor listed is reported as unknown. So is a host that cannot be searched.
 
 Examples:
   dujiang unit losses unit-1
@@ -37,14 +37,12 @@ enum Format {
 }
 
 pub(super) fn run(Args { unit, output: format }: &Args, context: &Context) -> Result<(), Failure> {
-    let environment = Environment::of_unit(context.data(), unit)?;
-    let resource =
-        context.block_on(async { Ok(context.client()?.resources::<UnitSpec>().get(unit.as_str()).await?) });
-    let unverified = resource.as_ref().map_or(&[][..], |unit| &unit.status.unverified);
-    let mut report = context.block_on(LossReport::read(&environment, unit, unverified))?;
-    report
-        .unknown
-        .extend(resource.err().map(|failure| format!("cannot read the unit: {}", failure.message())));
+    let client = context.client()?;
+    let report = context.block_on(async {
+        let environment = Environment::fetch_for(&client, context.data(), unit).await?;
+        let resource = client.resources::<UnitSpec>().get(unit.as_str()).await?;
+        LossReport::read(&client, &environment, unit, &resource.status.unverified).await
+    })?;
     for reason in &report.unknown {
         match format {
             Format::Table => output::line(format_args!("unknown: {reason}"))?,

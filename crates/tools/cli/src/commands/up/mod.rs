@@ -132,11 +132,7 @@ async fn summarize(
         control: client.endpoints().join(" "),
         console: manifest.console_urls(),
         first_user: first_user.ok().flatten(),
-        gateways: manifest
-            .data_centers
-            .iter()
-            .map(|(dc, spec)| (dc.to_string(), spec.gateway_url()))
-            .collect(),
+        gateways: manifest.gateway_urls().into_iter().map(|(host, url)| (host.to_string(), url)).collect(),
         data: data.path().to_owned(),
         serving_ms,
         smoke_test_error: smoke_test.as_ref().err().map(ToString::to_string),

@@ -14,8 +14,12 @@ use super::*;
 
 const DEADLINE: Duration = Duration::from_secs(30);
 
-fn dc(name: &str) -> DcId {
-    DcId::new(name).unwrap()
+fn dc(name: &str) -> dujiang_api::DcId {
+    name.parse().unwrap()
+}
+
+fn host(name: &str) -> HostId {
+    HostId::new(name).unwrap()
 }
 
 /// Health check client with the local gateway's certificate.
@@ -26,9 +30,18 @@ fn client(authority: &TestCa) -> reqwest::Client {
 
 /// A zone with a local data center and a remote one that is probed at `health`.
 fn dns_table(port: u16, health: SocketAddr) -> DnsTable {
-    let data_center = |name: &str, last: u8, health| {
+    let gateway = |name: &str, last: u8, health| {
         let address = IpAddr::from([10, 0, 0, last]);
-        (dc(name), DnsEndpoint { region: RegionId::new("r").unwrap(), address, health, drained: false })
+        (
+            host(name),
+            DnsEndpoint {
+                dc: dc(name),
+                region: RegionId::new("r").unwrap(),
+                address,
+                health,
+                drained: false,
+            },
+        )
     };
     DnsTable {
         spec: DnsSpec {
@@ -40,7 +53,7 @@ fn dns_table(port: u16, health: SocketAddr) -> DnsTable {
             regions: std::collections::BTreeMap::new(),
             resolvers: BTreeSet::new(),
         },
-        data_centers: [data_center("here", 1, health), data_center("there", 2, health)].into(),
+        gateways: [gateway("here", 1, health), gateway("there", 2, health)].into(),
         serial: Revision(1),
     }
 }
@@ -96,7 +109,7 @@ async fn serves_udp_and_tcp_and_tracks_health() {
     let address = health.local_addr().unwrap();
     let authority = TestCa::default();
     let acceptor = Acceptor::new(&authority.in_dc(&dc("there"), Role::Gateway), AllowedPeers::any()).unwrap();
-    let data_center = tokio::spawn(async move {
+    let gateway = tokio::spawn(async move {
         while let Ok((stream, _)) = health.accept().await {
             let Ok((mut stream, _)) = acceptor.accept(stream).await else { continue };
             let mut request = [0; 1024];
@@ -107,8 +120,12 @@ async fn serves_udp_and_tcp_and_tracks_health() {
     });
     let (dns_table_tx, dns_table_rx) = watch::channel(None);
     let client = client(&authority);
-    let server =
-        Server { local_dc: dc("here"), host: Ipv4Addr::LOCALHOST.into(), dns_table: dns_table_rx, client };
+    let server = Server {
+        local_host: host("here"),
+        host: Ipv4Addr::LOCALHOST.into(),
+        dns_table: dns_table_rx,
+        client,
+    };
     let server = tokio::spawn(run(server));
     assert!(by_udp(port, &question("www.shop.example.")).await.is_none(), "DNS is not configured yet");
     dns_table_tx.send_replace(Some(Arc::new(dns_table(port, address))));
@@ -132,15 +149,15 @@ async fn serves_udp_and_tcp_and_tracks_health() {
     // Drain the remote data center. The local one needs a non-zero weight to replace it.
     let mut other = dns_table(port, address);
     other.spec.weights.insert(dc("here"), 1);
-    other.data_centers.get_mut(&dc("there")).unwrap().drained = true;
+    other.gateways.get_mut(&host("there")).unwrap().drained = true;
     dns_table_tx.send_replace(Some(Arc::new(other.clone())));
     wait_for(port, &["10.0.0.1"]).await;
-    other.data_centers.get_mut(&dc("there")).unwrap().drained = false;
+    other.gateways.get_mut(&host("there")).unwrap().drained = false;
     other.spec.weights.insert(dc("there"), 1_000);
     dns_table_tx.send_replace(Some(Arc::new(other)));
     wait_for(port, &["10.0.0.2"]).await;
     // Make the remote data center unreachable.
-    data_center.abort();
+    gateway.abort();
     let lost = async {
         let mut in_a_row = 0;
         while in_a_row < 20 {
@@ -161,8 +178,12 @@ async fn truncates_over_rate_limit() {
     let closed_port = SocketAddr::from((Ipv4Addr::LOCALHOST, 1));
     let (_wanted, dns_table_rx) = watch::channel(Some(Arc::new(dns_table(port, closed_port))));
     let client = client(&TestCa::default());
-    let server =
-        Server { local_dc: dc("here"), host: Ipv4Addr::LOCALHOST.into(), dns_table: dns_table_rx, client };
+    let server = Server {
+        local_host: host("here"),
+        host: Ipv4Addr::LOCALHOST.into(),
+        dns_table: dns_table_rx,
+        client,
+    };
     tokio::spawn(run(server));
     wait_for(port, &["10.0.0.2"]).await;
     let flood = async {

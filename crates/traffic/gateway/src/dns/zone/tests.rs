@@ -9,15 +9,28 @@ use proptest::prelude::*;
 
 use super::*;
 
-fn dc(name: &str) -> DcId {
-    DcId::new(name).unwrap()
+fn dc(name: &str) -> dujiang_api::DcId {
+    name.parse().unwrap()
+}
+
+fn host(name: &str) -> HostId {
+    HostId::new(name).unwrap()
 }
 
 fn dns_table() -> DnsTable {
-    let data_center = |name: &str, region: &str, number: u8| {
+    let gateway = |name: &str, region: &str, number: u8| {
         let address = IpAddr::from([10, 0, number, 1]);
         let region = RegionId::new(region).unwrap();
-        (dc(name), DnsEndpoint { region, address, health: SocketAddr::new(address, 7201), drained: false })
+        (
+            host(name),
+            DnsEndpoint {
+                dc: dc(name),
+                region,
+                address,
+                health: SocketAddr::new(address, 7201),
+                drained: false,
+            },
+        )
     };
     let ranges = |texts: &[&str]| texts.iter().map(|text| text.parse().unwrap()).collect();
     DnsTable {
@@ -33,17 +46,17 @@ fn dns_table() -> DnsTable {
             ]),
             resolvers: ranges(&["203.0.113.53/32"]),
         },
-        data_centers: BTreeMap::from([data_center("a", "north", 1), data_center("c", "south", 3)]),
+        gateways: BTreeMap::from([gateway("a", "north", 1), gateway("c", "south", 3)]),
         serial: Revision(7),
     }
 }
 
 fn resolve_from(client_ip: &str, bytes: &[u8]) -> Option<(Message, u16)> {
-    let (dns_table, here) = (dns_table(), dc("a"));
+    let (dns_table, here) = (dns_table(), host("a"));
     let context = QueryContext {
         dns_table: &dns_table,
         unreachable: &BTreeSet::new(),
-        local_dc: &here,
+        local_host: &here,
         client_ip: client_ip.parse().unwrap(),
         random: 0,
     };

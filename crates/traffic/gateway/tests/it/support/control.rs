@@ -110,7 +110,7 @@ type ResponseBody = Either<Full<Bytes>, Stream>;
 
 async fn handle(request: Request<Incoming>, state: Arc<State>) -> Result<Response<ResponseBody>, Infallible> {
     let path = request.uri().path().to_owned();
-    if path == "/v1/routing/watch" {
+    if path.starts_with("/v1/routing/watch") {
         let (events, stream) = mpsc::channel(1);
         let mut table = state.table.subscribe();
         tokio::spawn(async move {

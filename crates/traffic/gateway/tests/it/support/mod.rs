@@ -9,7 +9,7 @@ use std::sync::OnceLock;
 use std::time::{Duration, Instant};
 
 use dujiang_api::platform::{CheckDigit, KeyForm, KeySource, RouteRule};
-use dujiang_api::{AppId, Code, DcId, Epoch, Problem, Revision, UnitId};
+use dujiang_api::{AppId, Code, Epoch, HostId, Problem, Revision, UnitId};
 use dujiang_gateway::{Gateway, Options};
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{AllowedPeers, Connector, Role, http_client};
@@ -35,8 +35,8 @@ pub(crate) fn admin_client() -> reqwest::Client {
     http_client(&operator, AllowedPeers::roles(&[Role::Gateway])).unwrap().build().unwrap()
 }
 
-pub(crate) fn dc(name: &str) -> DcId {
-    DcId::new(name).unwrap()
+pub(crate) fn host(name: &str) -> HostId {
+    HostId::new(name).unwrap()
 }
 
 pub(crate) fn unit(name: &str) -> UnitId {
@@ -61,16 +61,18 @@ pub(crate) fn table(version: u64, instances: &[SocketAddr]) -> RoutingTable {
         unit: unit(name),
         application: AppId::new("shop").unwrap(),
         epoch: Epoch(1),
-        home: dc("a"),
+        home: host("a"),
         mode: Mode::Forward,
         slots: vec![slots.parse().unwrap()],
     };
-    let here = BTreeMap::from([(dc("a"), instances.to_vec())]);
+    let here = BTreeMap::from([(host("a"), instances.to_vec())]);
     RoutingTable {
         version: Revision(version),
         units: vec![route("unit-1", "0-8191"), route("unit-2", "8192-16383")],
         mesh: BTreeMap::new(),
         dns: None,
+        revoked: [].into(),
+        backends: Vec::new(),
         applications: BTreeMap::from([(
             AppId::new("shop").unwrap(),
             ApplicationRoute { routes, instances: here },
@@ -110,7 +112,7 @@ impl Fixture {
         let dir = tempfile::tempdir().unwrap();
         let control = FakeControl::start(table.clone()).await;
         let mut options =
-            Options::new(dc("a"), authority().identity("dc/a/gateway"), dir.path().join("routing.json"));
+            Options::new(host("a"), authority().identity("dc/a/gateway"), dir.path().join("routing.json"));
         options.control = vec![control.url()];
         options.threads = 2;
         change(&mut options);

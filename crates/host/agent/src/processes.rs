@@ -1,4 +1,4 @@
-//! Finds, classifies and signals the processes of a local platform, for fault injection.
+//! Finds, classifies and signals the processes of a platform on this machine, for fault injection.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -6,12 +6,15 @@ use std::time::{Duration, Instant};
 use std::{fs, io};
 
 use dujiang_api::{DcId, UnitId};
-use dujiang_devcluster::processes::{ENV_DATA, ENV_DC};
 use dujiang_service::proc;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
+/// Environment variable with the data directory. Users set it too, so it does not identify a platform process.
+pub const ENV_DATA: &str = "DUJIANG_DATA";
+/// Environment variable with a process's data center.
+pub const ENV_DC: &str = "DUJIANG_DC";
 /// SIGKILL takes effect within milliseconds unless the process is blocked on a disk.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);

@@ -1,0 +1,24 @@
+<!-- Overview of a host: its last report, databases and join tokens. -->
+<script lang="ts">
+  import { live } from '../api/live.svelte';
+  import { session } from '../api/session.svelte';
+  import JoinTokens from '../components/access/JoinTokens.svelte';
+  import DatabaseTable from '../components/resources/DatabaseTable.svelte';
+  import Properties from '../components/ui/Properties.svelte';
+  import Section from '../components/ui/Section.svelte';
+  import { t } from '../i18n/index.svelte';
+  import { listDatabases } from '../model/database';
+  import type { Resource } from '../model/resource';
+
+  let { resource }: { resource: Resource } = $props();
+
+  const host = $derived(resource.metadata.name);
+  const age = $derived(live.status?.hosts?.[host]?.age_ms);
+  const databases = $derived(
+    live.status ? listDatabases(live.status).filter(({ view, dc }) => view.unit.status.placement?.[dc]?.host === host) : [],
+  );
+</script>
+
+<Properties items={[[t().fields.last_report, age == null ? '–' : t().ago(age)]]} />
+<Section title={t().nav.databases}><DatabaseTable items={databases} /></Section>
+{#if session.can('tokens.read')}<JoinTokens {host} />{/if}

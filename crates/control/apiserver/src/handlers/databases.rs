@@ -1,0 +1,85 @@
+//! What operators need to verify data from their own machines: read-only credentials, loss manifests and response journals.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use axum::body::Body;
+use axum::extract::{Path, State};
+use axum::http::{Method, header};
+use axum::response::{IntoResponse, Response};
+use dujiang_api::Code;
+use dujiang_api::database_access::{DatabaseCredentials, DatabaseCredentialsRequest};
+use dujiang_api::host::HostSpec;
+use dujiang_api::loss::{LossManifest, UnitLosses};
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::protocol::Secret;
+use dujiang_api::unit::UnitSpec;
+use dujiang_pki::{Keyring, READ_ONLY_DATABASE_ROLE, SpiffeId};
+use futures_util::future::join_all;
+
+use crate::body::Json;
+use crate::error::{ApiError, ApiResult, chain};
+use crate::proxy;
+use crate::state::App;
+
+/// Covers the longest drill and its verification.
+const CREDENTIALS_LIFETIME: Duration = Duration::from_secs(3 * 3600);
+
+/// Issues credentials that can read, but not write, the application's databases for three hours.
+#[utoipa::path(post, path = "/v1/applications/{name}/database-credentials", tag = "identities",
+    params(("name" = String, Path,)), request_body = DatabaseCredentialsRequest,
+    responses((status = 200, body = DatabaseCredentials)))]
+pub(super) async fn credentials(
+    State(app): State<App>,
+    Path(name): Path<String>,
+    Json(body): Json<DatabaseCredentialsRequest>,
+) -> ApiResult<axum::Json<DatabaseCredentials>> {
+    app.require::<ApplicationSpec>(&name).await?;
+    let (ca, keyring, cache) = (&app.trust.ca, Keyring::new(app.trust.secret.0.as_bytes()), app.cache());
+    let certificate =
+        ca.sign_for(&body.request, &SpiffeId::read_only(ca.platform()), &[], CREDENTIALS_LIFETIME);
+    let units = cache.units.iter().filter(|(_, unit)| unit.spec.application.as_str() == name);
+    let passwords = units.map(|(id, _)| (id.clone(), Secret(keyring.password(id, READ_ONLY_DATABASE_ROLE))));
+    Ok(axum::Json(DatabaseCredentials {
+        certificate: certificate.map_err(|error| ApiError::invalid(format!("request: {error}")))?,
+        ca_certificate: ca.certificate().to_owned(),
+        passwords: passwords.collect(),
+    }))
+}
+
+/// Collects the unit's loss manifests from all hosts, because a replica may have left the host that has one.
+#[utoipa::path(get, path = "/v1/units/{name}/losses", tag = "platform", params(("name" = String, Path,)),
+    responses((status = 200, body = Object)))]
+pub(super) async fn losses(
+    State(app): State<App>,
+    Path(name): Path<String>,
+) -> ApiResult<axum::Json<UnitLosses>> {
+    app.require::<UnitSpec>(&name).await?;
+    let (cache, path) = (app.cache(), format!("/v1/units/{name}/losses"));
+    let read = async |host: &HostSpec| {
+        let response = proxy::to_agent(&app, host, Method::GET, &path, None).await?;
+        response.json::<BTreeMap<String, LossManifest>>().await.map_err(|error| chain(&error))
+    };
+    let results = join_all(cache.hosts.values().map(|host| read(&host.spec)).collect::<Vec<_>>()).await;
+    let mut losses = UnitLosses::default();
+    for (host, result) in cache.hosts.keys().zip(results) {
+        match result {
+            Ok(found) => {
+                losses.manifests.extend(found.into_iter().map(|(path, it)| (format!("{host}:{path}"), it)));
+            }
+            Err(cause) => drop(losses.unreachable.insert(host.clone(), cause)),
+        }
+    }
+    Ok(axum::Json(losses))
+}
+
+/// Streams the response journal of the host's gateway, as JSON lines.
+#[utoipa::path(get, path = "/v1/hosts/{name}/responses", tag = "platform", params(("name" = String, Path,)),
+    responses((status = 200, body = String, content_type = "application/jsonl")))]
+pub(super) async fn responses(State(app): State<App>, Path(name): Path<String>) -> ApiResult<Response> {
+    let host = app.require::<HostSpec>(&name).await?;
+    let response = proxy::to_agent(&app, &host.spec, Method::GET, "/v1/responses", None).await;
+    let response = response.map_err(|cause| ApiError::new(Code::Rejected, format!("{name}: {cause}")))?;
+    Ok(([(header::CONTENT_TYPE, "application/jsonl")], Body::from_stream(response.bytes_stream()))
+        .into_response())
+}

@@ -1,0 +1,47 @@
+//! Revocation of removed hosts.
+//!
+//! Deleting a host that has joined leaves a record under its name. The control plane rejects every certificate with
+//! that name from then on, so the name cannot be used again.
+
+use async_trait::async_trait;
+use dujiang_api::host::HostSpec;
+use dujiang_api::{Code, Document, Kind as _};
+use jiff::Timestamp;
+use serde_json::json;
+
+use crate::admission::{AdmissionRequest, AdmissionStep};
+use crate::cache::REVOKED_HOSTS;
+use crate::error::{ApiError, ApiResult};
+use crate::state::App;
+
+/// Writes the record with the deletion, and rejects a new host with a revoked name.
+pub(crate) struct HostRevocation;
+
+#[async_trait]
+impl AdmissionStep for HostRevocation {
+    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+        if request.kind.info.plural != HostSpec::PLURAL {
+            return Ok(());
+        }
+        let (name, key) = (request.name, format!("{REVOKED_HOSTS}/{}", request.name));
+        match (&request.old, &request.new) {
+            (None, _) if app.store().get(&key).await?.is_some() => {
+                let detail =
+                    format!("{name} was removed and its certificates are revoked; choose another name");
+                return Err(ApiError::new(Code::Rejected, detail));
+            }
+            (Some(old), None) if has_certificates(old) => {
+                let record = json!({"at": Timestamp::now(), "by": request.caller.name}).to_string();
+                request.txn = std::mem::take(&mut request.txn).put(key, record);
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+}
+
+/// The first control host is installed without a token. A host that `dujiang up` simulates shares its certificates'
+/// name with its data center, which may be created again.
+fn has_certificates(host: &Document) -> bool {
+    !host.status["joined_at"].is_null() || host.spec["control"] == true && host.spec["dc"] != host.name()
+}

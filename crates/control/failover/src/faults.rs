@@ -1,0 +1,71 @@
+//! Injects a drill's fault through the agents, for a drill that does not run on the platform's own machine.
+
+use axum::extract::{Path, State};
+use axum::http::{Method, StatusCode};
+use dujiang_access::Action;
+use dujiang_api::drill::{Drill, DrillTarget, HostFault};
+use dujiang_api::host::Host;
+use dujiang_api::operation::{OperationSpec, OperationState};
+use dujiang_api::{Code, UnitId};
+use dujiang_apiserver::caller::OperatorCertificate;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::proxy;
+use dujiang_apiserver::router::Routes;
+use dujiang_apiserver::state::App;
+use futures_util::future::join_all;
+use serde_json::json;
+use utoipa_axum::routes;
+
+/// Label of a drill whose fault was injected. An approval covers one fault.
+const INJECTED: &str = "fault-injected";
+
+pub(crate) fn routes(routes: &mut Routes) {
+    routes.add(Action::OperationsCreate, routes!(inject));
+}
+
+/// Injects the fault of a running drill, at most once. A power failure ends by itself. Requires an operator certificate.
+#[utoipa::path(post, path = "/v1/operations/{name}/fault", tag = "operations", params(("name" = String, Path,)),
+    responses((status = 204), (status = 409, description = "Not a running drill, already injected, or an agent failed")))]
+async fn inject(
+    State(app): State<App>,
+    _: OperatorCertificate,
+    Path(name): Path<String>,
+) -> ApiResult<StatusCode> {
+    let rejected = |detail: String| ApiError::new(Code::Rejected, detail);
+    let lock = app.write_lock.lock().await;
+    let mut operation = app.require::<OperationSpec>(&name).await?;
+    let is_running = operation.status.state == OperationState::Running && operation.status.abort.is_none();
+    let drill = operation.spec.parse::<Drill>().filter(|drill| is_running && drill.moves.is_none());
+    let drill = drill.ok_or_else(|| rejected(format!("{name} is not a running drill with a fault")))?;
+    if operation.metadata.labels.insert(INJECTED.to_owned(), "true".to_owned()).is_some() {
+        return Err(rejected(format!("the fault of {name} was already injected")));
+    }
+    let (fault, hosts) =
+        targets(&app, &name, &drill).ok_or_else(|| rejected(format!("{} has no host", drill.object)))?;
+    app.save(operation).await?;
+    drop(lock);
+    let fault = json!(fault);
+    let requests =
+        hosts.iter().map(|host| proxy::to_agent(&app, &host.spec, Method::POST, "/v1/faults", Some(&fault)));
+    for (host, result) in hosts.iter().zip(join_all(requests.collect::<Vec<_>>()).await) {
+        result.map_err(|cause| rejected(format!("cannot inject the fault on {}: {cause}", host.name())))?;
+    }
+    Ok(StatusCode::NO_CONTENT)
+}
+
+fn targets(app: &App, operation: &str, drill: &Drill) -> Option<(HostFault, Vec<Host>)> {
+    let cache = app.cache();
+    if drill.kind == DrillTarget::Unit {
+        let unit = UnitId::new(&drill.object).ok()?;
+        let status = &cache.units.get(&unit)?.status;
+        let host = cache.hosts.get(status.host_in(&status.home)?)?.clone();
+        return Some((HostFault::KillPostmaster { unit }, vec![host]));
+    }
+    let running = cache
+        .hosts
+        .iter()
+        .filter(|(name, host)| host.spec.dc.as_str() == drill.object && app.is_reporting(name));
+    let hosts: Vec<Host> = running.map(|(_, host)| host.clone()).collect();
+    let fault = HostFault::PowerOff { operation: operation.to_owned(), seconds: drill.seconds };
+    (!hosts.is_empty()).then_some((fault, hosts))
+}

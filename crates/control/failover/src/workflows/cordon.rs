@@ -1,0 +1,83 @@
+//! The `cordon-host` and `uncordon-host` workflows: stop and resume the placement of replicas on a host.
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::HostId;
+use dujiang_api::host::{Host, HostPhase, HostSpec};
+use dujiang_api::operation::{CordonHost, DrainHost, Operation, UncordonHost};
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_workflow::{Progress, Step};
+
+use super::cutover::rejected;
+
+pub(super) struct CordonWorkflow;
+
+#[async_trait]
+impl Workflow for CordonWorkflow {
+    type Params = CordonHost;
+    type Step = ();
+    const STEPS: &'static [Step<()>] = &[Step::new((), "cordon")];
+    const EXECUTION: Execution = Execution::Inline;
+    const ACTION: Option<Action> = Some(Action::HostsDrain);
+    const EVIDENCE: bool = false;
+
+    async fn admit(ctx: &mut Context, _: &Caller, CordonHost { host }: &CordonHost) -> ApiResult<Admission> {
+        require_idle(ctx, host).await?;
+        Ok(Admission::new(format!("cordon {host}")))
+    }
+
+    async fn run(ctx: &mut Context, params: &CordonHost, (): (), _: &mut Operation) -> ApiResult<Progress> {
+        // A drained host is already cordoned, and stays removable.
+        if ctx.app.require::<HostSpec>(params.host.as_str()).await?.status.phase == HostPhase::Drained {
+            return Ok(Progress::Done);
+        }
+        set_phase(ctx, &params.host, HostPhase::Cordoned).await
+    }
+}
+
+pub(super) struct UncordonWorkflow;
+
+#[async_trait]
+impl Workflow for UncordonWorkflow {
+    type Params = UncordonHost;
+    type Step = ();
+    const STEPS: &'static [Step<()>] = &[Step::new((), "uncordon")];
+    const EXECUTION: Execution = Execution::Inline;
+    const ACTION: Option<Action> = Some(Action::HostsDrain);
+    const EVIDENCE: bool = false;
+
+    async fn admit(
+        ctx: &mut Context,
+        _: &Caller,
+        UncordonHost { host }: &UncordonHost,
+    ) -> ApiResult<Admission> {
+        require_idle(ctx, host).await?;
+        Ok(Admission::new(format!("uncordon {host}")))
+    }
+
+    async fn run(ctx: &mut Context, params: &UncordonHost, (): (), _: &mut Operation) -> ApiResult<Progress> {
+        set_phase(ctx, &params.host, HostPhase::Active).await
+    }
+}
+
+/// Reads the host. Fails while it is being drained.
+pub(super) async fn require_idle(ctx: &Context, host: &HostId) -> ApiResult<Host> {
+    let is_drain =
+        |other: &&Operation| other.spec.parse().is_some_and(|drain: DrainHost| drain.host == *host);
+    if let Some(name) = ctx.active.iter().find(is_drain).map(Operation::name) {
+        return Err(rejected(format!(
+            "{host} is being drained; wait, or run `dujiang operation cancel {name}`"
+        )));
+    }
+    ctx.app.require::<HostSpec>(host.as_str()).await
+}
+
+/// Stages the change of the host's phase.
+pub(super) async fn set_phase(ctx: &mut Context, host: &HostId, phase: HostPhase) -> ApiResult<Progress> {
+    let mut host = ctx.app.require::<HostSpec>(host.as_str()).await?;
+    host.status.phase = phase;
+    ctx.txn.save(&host)?;
+    Ok(Progress::Done)
+}

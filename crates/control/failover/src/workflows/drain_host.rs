@@ -1,0 +1,200 @@
+//! The `drain-host` workflow: moves a host's primaries to other data centers, and its replicas to other hosts.
+//!
+//! Units are handled one at a time, so at most one of them lacks a replica. The host need not be running.
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::host::{HostPhase, HostSpec};
+use dujiang_api::operation::{DrainHost, Move, Operation, OperationSpec};
+use dujiang_api::report::ReplicaState;
+use dujiang_api::unit::{Durability, FailureDomain, Phase, Unit};
+use dujiang_api::{DcId, HostId, UnitId};
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, child_operation};
+use dujiang_apiserver::state::App;
+use dujiang_apiserver::unit_state::ObservedState;
+use dujiang_unit::controller::move_rejection;
+use dujiang_workflow::{Progress, Step};
+use jiff::{SignedDuration, Timestamp};
+use serde_json::json;
+
+use super::cordon::{require_idle, set_phase};
+use super::cutover::{APPROVAL_TTL, rejected};
+use crate::placement::cached_scheduler;
+
+/// Bounds the operation's record if a reason keeps changing or a move keeps failing.
+const EVENTS_MAX: usize = 5_000;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum DrainStep {
+    Cordon,
+    Evacuate,
+    /// Waits until resolvers have dropped the gateway's address.
+    ExpireDns,
+}
+
+pub(super) struct DrainHostWorkflow;
+
+#[async_trait]
+impl Workflow for DrainHostWorkflow {
+    type Params = DrainHost;
+    type Step = DrainStep;
+    const STEPS: &'static [Step<DrainStep>] = &[
+        Step::new(DrainStep::Cordon, "cordon"),
+        Step::new(DrainStep::Evacuate, "evacuate").timeout_s(24 * 3600),
+        Step::new(DrainStep::ExpireDns, "expire-dns"),
+    ];
+    const EXECUTION: Execution = Execution::Inline;
+    const ACTION: Option<Action> = Some(Action::HostsDrain);
+    const EVIDENCE: bool = false;
+
+    async fn admit(ctx: &mut Context, _: &Caller, DrainHost { host }: &DrainHost) -> ApiResult<Admission> {
+        let (dc, cache) = (require_idle(ctx, host).await?.spec.dc, ctx.app.cache());
+        let mut scheduler = cached_scheduler(&ctx.app, &cache);
+        scheduler.exclude(host);
+        let units: Vec<&Unit> = cache.units.values().filter(|unit| is_on(unit, host)).collect();
+        for unit in &units {
+            check_redundancy(unit, &dc)
+                .and_then(|()| scheduler.place(unit, &dc))
+                .map_err(|reason| rejected(format!("{} cannot leave {host}: {reason}", unit.name())))?;
+        }
+        let approval = ctx.app.policies.spec().approve_moves.then_some(APPROVAL_TTL);
+        Ok(Admission::new(format!("drain {host}, which holds {} replicas", units.len())).approval(approval))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        DrainHost { host }: &DrainHost,
+        step: DrainStep,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        match step {
+            DrainStep::Cordon => set_phase(ctx, host, HostPhase::Draining).await,
+            DrainStep::Evacuate => evacuate(ctx, host, operation).await,
+            DrainStep::ExpireDns => {
+                let cache = ctx.app.cache();
+                let ttl_s = cache.applications.values().find_map(|app| Some(app.spec.dns.as_ref()?.ttl_s));
+                let since = operation.status.step.as_ref().map_or_else(Timestamp::now, |step| step.since);
+                if Timestamp::now() < since + SignedDuration::from_secs(ttl_s.unwrap_or(0).into()) {
+                    return Ok(Progress::Waiting);
+                }
+                operation.status.log("drained", format!("{host} holds no replica"), Timestamp::now());
+                set_phase(ctx, host, HostPhase::Drained).await
+            }
+        }
+    }
+
+    /// Leaves the host cordoned. Replicas that have left it do not return.
+    async fn undo(ctx: &mut Context, params: &DrainHost, step: DrainStep) -> ApiResult<()> {
+        if matches!(step, DrainStep::Cordon) {
+            set_phase(ctx, &params.host, HostPhase::Cordoned).await?;
+        }
+        Ok(())
+    }
+}
+
+fn is_on(unit: &Unit, host: &HostId) -> bool {
+    unit.status.placement_on(host).is_some()
+}
+
+/// Checks that the unit can acknowledge commits while its replica in `dc` is copied to another host.
+fn check_redundancy(unit: &Unit, dc: &DcId) -> Result<(), String> {
+    let others: Vec<_> =
+        unit.status.placement.iter().filter(|(other, _)| *other != dc).map(|(_, it)| it).collect();
+    let suffices = match (unit.spec.durability, unit.spec.failure_domain) {
+        (Durability::Asynchronous, _) => !others.is_empty(),
+        (Durability::Synchronous, FailureDomain::DataCenter) => others.len() > 1,
+        (Durability::Synchronous, FailureDomain::Region) => {
+            others.iter().any(|it| it.region != others[0].region)
+        }
+    };
+    let reason =
+        "its other replicas could not acknowledge commits; first add a replica in another data center";
+    if suffices || unit.status.phase == Phase::Initializing { Ok(()) } else { Err(reason.to_owned()) }
+}
+
+/// Advances the current unit, whose name is in the operation's result, or selects the next one.
+async fn evacuate(ctx: &mut Context, host: &HostId, operation: &mut Operation) -> ApiResult<Progress> {
+    if operation.status.events.len() > EVENTS_MAX {
+        return Err(rejected("the drain makes no progress; see the operation's events"));
+    }
+    let (dc, cache) = (ctx.app.require::<HostSpec>(host.as_str()).await?.spec.dc, ctx.app.cache());
+    let current = operation.status.result.as_ref().and_then(|result| result["unit"].as_str()?.parse().ok());
+    let current = current.and_then(|id: UnitId| cache.units.get_key_value(&id));
+    let current = current.filter(|(_, unit)| is_on(unit, host) || !is_replaced(&ctx.app, unit, &dc));
+    let Some((id, unit)) = current.or_else(|| cache.units.iter().find(|(_, unit)| is_on(unit, host))) else {
+        operation.status.result = None;
+        return Ok(Progress::Done);
+    };
+    operation.status.result = Some(json!({"unit": id}));
+    let is_busy = cache.operations.values().any(|other| other.spec.unit().as_ref() == Some(id));
+    let (event, reason) = match unit.status.placement.get(&dc) {
+        None => ("waiting", format!("{id} needs a new host in {dc}")),
+        Some(placement) if placement.host != *host => {
+            ("copying", format!("{id} is copied to {}", placement.host))
+        }
+        // An initializing unit has acknowledged no commit.
+        Some(_) if unit.status.phase == Phase::Initializing && !ctx.app.is_reporting(host) => {
+            let mut unit = ctx.lock_unit(id).await?;
+            if unit.status.phase != Phase::Initializing || unit.status.is_claimed(&dc) {
+                return Err(rejected(format!(
+                    "{id} is being created on {host}; start the host, or delete the unit"
+                )));
+            }
+            unit.status.placement.remove(&dc);
+            ctx.txn.save(&unit)?;
+            ("released", format!("{id} has left {host}"))
+        }
+        Some(_) if is_busy || unit.status.phase != Phase::Serving => return Ok(Progress::Waiting),
+        Some(_) if unit.status.home == dc => match move_target(&ctx.app, unit) {
+            Ok(to) => {
+                let reason = format!("{id} moves to {to}");
+                let spec = OperationSpec::new(&Move { unit: id.clone(), to });
+                ctx.txn.save(&child_operation(operation, spec, &reason))?;
+                operation.status.log("moving", reason, Timestamp::now());
+                return Ok(Progress::Waiting);
+            }
+            Err(reason) => ("waiting", format!("{id} cannot move yet: {reason}")),
+        },
+        Some(placement) if placement.evicting => return Ok(Progress::Waiting),
+        Some(_) => {
+            let mut unit = ctx.lock_unit(id).await?;
+            unit.status
+                .placement
+                .entry(dc)
+                .and_modify(|placement| placement.evicting = placement.host == *host);
+            ctx.txn.save(&unit)?;
+            ("evicting", format!("{id} leaves {host} once it can commit without that replica"))
+        }
+    };
+    if operation.status.events.last().is_none_or(|last| last.reason != reason) {
+        operation.status.log(event, reason, Timestamp::now());
+    }
+    Ok(Progress::Waiting)
+}
+
+/// Whether the unit's replica in `dc` streams from its new host, or is not needed.
+fn is_replaced(app: &App, unit: &Unit, dc: &DcId) -> bool {
+    let observed = ObservedState::of(app, unit);
+    let is_running = observed.fresh_report(dc).is_some_and(|report| {
+        matches!(report.state, ReplicaState::Following { streaming: true, .. } | ReplicaState::Primary { .. })
+    });
+    is_running || !unit.spec.replicas.contains(dc) || unit.status.phase == Phase::Initializing
+}
+
+/// A data center to which the unit may move now, preferably in the same region, or the rule that prevents it.
+fn move_target(app: &App, unit: &Unit) -> Result<DcId, String> {
+    let (observed, status) = (ObservedState::of(app, unit), &unit.status);
+    let region = |dc: &DcId| status.placement.get(dc).map(|placement| &placement.region);
+    let mut targets: Vec<&DcId> = unit.spec.replicas.iter().filter(|dc| **dc != status.home).collect();
+    targets.sort_by_key(|dc| region(dc) != region(&status.home));
+    let mut reasons = Vec::new();
+    for to in targets {
+        match move_rejection(&observed.view(unit, None), to) {
+            None => return Ok(to.clone()),
+            Some(rejection) => reasons.push(format!("{to} fails the rule {}", rejection.rule)),
+        }
+    }
+    Err(reasons.join("; "))
+}

@@ -1,0 +1,28 @@
+//! Short-lived, read-only access of a user to an application's databases.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::UnitId;
+use crate::protocol::Secret;
+
+/// Body of `POST /v1/applications/{name}/database-credentials`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DatabaseCredentialsRequest {
+    /// A certificate signing request in PEM.
+    pub request: String,
+}
+
+/// Credentials of the read-only role. PostgreSQL requires both the certificate and a password.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DatabaseCredentials {
+    /// The client certificate in PEM.
+    pub certificate: String,
+    /// The CA certificate in PEM.
+    pub ca_certificate: String,
+    /// The role's password in each of the application's units.
+    pub passwords: BTreeMap<UnitId, Secret>,
+}

@@ -1,0 +1,196 @@
+//! Spec and status of a host, and the addresses of its processes.
+//!
+//! A host runs an agent, a gateway, the instances of its data center's applications, and the replicas that are placed
+//! on it. A unit's requests are served on the host of its primary.
+
+use std::fmt;
+use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::ops::Range;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::platform::{ApplicationSpec, GatewaySpec};
+use crate::{DcId, HostId, Resource};
+
+/// A host resource.
+pub type Host = Resource<HostSpec, HostStatus>;
+
+/// A server in a data center that runs databases, applications and a gateway.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct HostSpec {
+    /// The host's data center.
+    pub dc: DcId,
+    /// The advertised address, within the data center's network. The host's certificates are issued for it.
+    #[schema(value_type = String, example = "10.1.0.11")]
+    pub address: IpAddr,
+    /// Whether it also runs a control server and an etcd member, and therefore holds the platform's CA keys.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub control: bool,
+    /// Limits for the placement of replicas.
+    #[serde(default)]
+    pub capacity: HostCapacity,
+}
+
+/// Limits for the placement of replicas on a host. Lowering one evicts nothing.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct HostCapacity {
+    /// Number of replicas.
+    pub databases: u16,
+    /// Sum of their `buffers_mb`, in MiB; unlimited if absent.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub buffers_mb: Option<u32>,
+}
+
+impl Default for HostCapacity {
+    fn default() -> Self {
+        Self { databases: 64, buffers_mb: None }
+    }
+}
+
+/// Status of a host.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct HostStatus {
+    /// Whether it accepts replicas and clients.
+    pub phase: HostPhase,
+    /// When it last redeemed a join token.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub joined_at: Option<Timestamp>,
+}
+
+/// Maintenance phase of a host.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum HostPhase {
+    /// Accepts new replicas.
+    #[default]
+    Active,
+    /// Keeps its replicas and accepts no new ones.
+    Cordoned,
+    /// Its replicas are moving to other hosts, and DNS no longer advertises its gateway.
+    Draining,
+    /// Holds no replica, and can be shut down or removed.
+    Drained,
+}
+
+impl HostPhase {
+    /// Whether DNS may advertise the host's gateway.
+    pub fn accepts_clients(self) -> bool {
+        matches!(self, Self::Active | Self::Cordoned)
+    }
+}
+
+impl fmt::Display for HostPhase {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        self.serialize(f)
+    }
+}
+
+impl HostSpec {
+    /// Port of the control server in a replicated control plane.
+    pub const PORT_CONTROL: u16 = 7000;
+    /// Port of the console.
+    pub const PORT_CONSOLE: u16 = 7080;
+    /// Client port of the etcd member.
+    pub const PORT_ETCD: u16 = 2379;
+    /// Peer port of the etcd member.
+    pub const PORT_ETCD_PEER: u16 = 2380;
+    /// Port of the telemetry collector. Prometheus and Alertmanager use the next four.
+    pub const PORT_TELEMETRY: u16 = 7300;
+    /// Ports for the replicas of units that specify none.
+    pub const PORTS_ALLOCATED: Range<u16> = 15_000..20_000;
+    const PORT_AGENT: u16 = 7100;
+    const PORT_MESH: u16 = 7200;
+    const PORT_GATEWAY_ADMIN: u16 = 7201;
+
+    /// Checks that a port is at least `min` and is not used by the platform.
+    pub(crate) fn check_port(port: u16, min: u16) -> Result<(), String> {
+        let user = match port {
+            _ if port < min => return Err(format!("{port} is not between {min} and 65535")),
+            Self::PORT_ETCD | Self::PORT_ETCD_PEER => "etcd member",
+            Self::PORT_CONTROL => "control server",
+            Self::PORT_CONSOLE => "console",
+            Self::PORT_AGENT => "agent",
+            Self::PORT_MESH | Self::PORT_GATEWAY_ADMIN => "gateway",
+            Self::PORT_TELEMETRY..=7304 => "telemetry collector",
+            _ if Self::PORTS_ALLOCATED.contains(&port) => "databases whose port is allocated",
+            _ => return Ok(()),
+        };
+        Err(format!("{port} is reserved for the {user}; choose another port"))
+    }
+
+    /// A port at the host's address.
+    pub fn socket(&self, port: u16) -> SocketAddr {
+        SocketAddr::new(self.address, port)
+    }
+
+    /// Address of the control server.
+    pub fn control_address(&self) -> SocketAddr {
+        self.socket(Self::PORT_CONTROL)
+    }
+
+    /// Address of the console of the control host at `address`. `None` outside loopback unless it has TLS.
+    ///
+    /// On loopback it is the next address, because cookies are not isolated by port and would reach the gateway.
+    pub fn console_address(address: IpAddr, has_tls: bool) -> Option<SocketAddr> {
+        let address = match address {
+            IpAddr::V4(own) if own.is_loopback() => Ipv4Addr::from(u32::from(own) + 1).into(),
+            _ if has_tls => address,
+            _ => return None,
+        };
+        Some(SocketAddr::new(address, Self::PORT_CONSOLE))
+    }
+
+    /// Address of the agent's promise and metrics endpoints.
+    pub fn agent_address(&self) -> SocketAddr {
+        self.socket(Self::PORT_AGENT)
+    }
+
+    /// Base URL of the gateway for clients.
+    pub fn gateway_url(&self, gateway: &GatewaySpec) -> String {
+        let scheme = if gateway.plain_http { "http" } else { "https" };
+        format!("{scheme}://{}", self.socket(gateway.port))
+    }
+
+    /// Address of the gateway for other gateways.
+    pub fn mesh_address(&self) -> SocketAddr {
+        self.socket(Self::PORT_MESH)
+    }
+
+    /// Address of the gateway's health and metrics endpoints.
+    pub fn gateway_admin_address(&self) -> SocketAddr {
+        self.socket(Self::PORT_GATEWAY_ADMIN)
+    }
+
+    /// Address of the telemetry collector.
+    pub fn telemetry_address(&self) -> SocketAddr {
+        self.socket(Self::PORT_TELEMETRY)
+    }
+
+    /// Private addresses of the collector's Prometheus and Alertmanager processes.
+    pub fn engine_addresses(&self) -> [SocketAddr; 4] {
+        [1, 2, 3, 4].map(|offset| self.socket(Self::PORT_TELEMETRY + offset))
+    }
+
+    /// Address of an application instance, numbered from 0.
+    pub fn instance_address(&self, app: &ApplicationSpec, number: u16) -> SocketAddr {
+        self.socket(app.port + number)
+    }
+}
+
+/// The host that runs the telemetry collector of `dc`: its control host, or else its oldest host.
+pub fn collector<'a>(hosts: impl IntoIterator<Item = &'a Host>, dc: &DcId) -> Option<&'a Host> {
+    let local = hosts.into_iter().filter(|host| host.spec.dc == *dc);
+    local.min_by_key(|host| (!host.spec.control, host.metadata.created_at, host.name()))
+}
+
+impl From<&DcId> for HostId {
+    /// The name of the one host of a data center that `dujiang up` simulates.
+    fn from(dc: &DcId) -> Self {
+        Self::new(dc.as_str()).expect("all names follow one rule")
+    }
+}

@@ -1,0 +1,72 @@
+//! The `Host` kind: validation of its address and role, and the conditions for its removal.
+
+use jiff::Timestamp;
+
+use crate::host::{Host, HostPhase, HostSpec, HostStatus};
+use crate::platform::DataCenterSpec;
+use crate::{AccessClass, FieldErrors, Kind, Reference, ResourceSet, Scope};
+
+/// Bounds an agent's report, and stays below the number of allocated ports.
+const DATABASES_MAX: u64 = 1_000;
+
+impl Kind for HostSpec {
+    type Status = HostStatus;
+
+    const KIND: &'static str = "Host";
+    const PLURAL: &'static str = "hosts";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Data center", "/spec/dc"),
+        ("Address", "/spec/address"),
+        ("Control", "/spec/control"),
+        ("Phase", "/status/phase"),
+    ];
+    const RELATED: &'static [&'static str] = &[DataCenterSpec::PLURAL, Self::PLURAL];
+    const ACCESS: AccessClass = AccessClass::Platform;
+    // A control host receives the CA keys.
+    const PRIVILEGED_FIELDS: &'static [&'static str] = &["control"];
+    const DELETABLE_IF_CORRUPT: bool = true;
+
+    fn initial_status(&self, _now: Timestamp) -> HostStatus {
+        HostStatus::default()
+    }
+
+    fn validate(new: &Host, old: Option<&Host>, others: &ResourceSet, errors: &mut FieldErrors) {
+        let Self { dc, address, control, capacity } = &new.spec;
+        errors.range("spec.capacity.databases", capacity.databases, 0..=DATABASES_MAX);
+        if let Some(network) = others.get::<DataCenterSpec>(dc.as_str()).map(|dc| dc.spec.network) {
+            let message = format!("{address} is not in {network}, the network of {dc}");
+            errors.require(network.contains(*address), "spec.address", message);
+        }
+        for other in others.list::<Self>() {
+            let name = other.name();
+            errors.require(other.spec.address != *address, "spec.address", format!("is used by {name}"));
+            if *control && other.spec.control && other.spec.dc == *dc {
+                errors.add("spec.control", format!("{name} is the control host of {dc}; remove it first"));
+            }
+        }
+        let Some(Host { spec: old, .. }) = old else { return };
+        for (field, is_unchanged) in [
+            ("spec.dc", old.dc == *dc),
+            ("spec.address", old.address == *address),
+            ("spec.control", old.control == *control),
+        ] {
+            errors.require(is_unchanged, field, "cannot change; add another host, and remove this one");
+        }
+    }
+
+    fn references(host: &Host) -> Vec<Reference> {
+        vec![Reference::to::<DataCenterSpec>("spec.dc", &host.spec.dc)]
+    }
+
+    fn check_deletion(host: &Host) -> Result<(), String> {
+        let (name, status) = (host.name(), &host.status);
+        if status.joined_at.is_none() || status.phase == HostPhase::Drained {
+            return Ok(());
+        }
+        Err(format!("{name} is {}; run `dujiang host drain {name}` first", status.phase))
+    }
+
+    fn scope(host: &Host) -> Scope {
+        Scope { data_centers: [host.spec.dc.clone()].into(), ..Scope::default() }
+    }
+}

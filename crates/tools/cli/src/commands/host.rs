@@ -1,0 +1,124 @@
+//! `dujiang host`: adds, cordons, drains and removes hosts.
+
+use std::net::IpAddr;
+
+use dujiang_api::host::{HostCapacity, HostSpec};
+use dujiang_api::operation::{CordonHost, DrainHost, OperationSpec, UncordonHost};
+use dujiang_api::{DcId, HostId, Kind as _};
+use dujiang_client::Precondition;
+use dujiang_devcluster::Failure;
+use serde_json::json;
+
+use crate::context::Context;
+use crate::deletion::{self, DeleteOptions};
+use crate::operations::{self, StartOptions};
+use crate::output::{self, Format};
+
+/// Add, cordon, drain or remove a host
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+`dujiang get hosts` lists them.
+
+Examples:
+  dujiang host add chengdu-1c --dc chengdu-1 --address 10.1.0.13
+  dujiang host drain chengdu-1a
+  dujiang host remove chengdu-1a")]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Register a host, so that it can join with a token
+    #[command(after_help = "Example:\n  dujiang host add chengdu-1c --dc chengdu-1 --address 10.1.0.13")]
+    Add(Add),
+    /// Stop placing replicas on a host
+    #[command(after_help = "Example:\n  dujiang host cordon chengdu-1a")]
+    Cordon(Maintenance),
+    /// Return a cordoned or drained host to service
+    #[command(after_help = "Example:\n  dujiang host uncordon chengdu-1a")]
+    Uncordon(Maintenance),
+    /// Move a host's replicas to other hosts without failing a request
+    ///
+    /// Primaries first move to another data center, and stay there. The host may be down. The files of its
+    /// replicas remain on its disk.
+    #[command(after_help = "Example:\n  dujiang host drain chengdu-1a --timeout 2h")]
+    Drain(Maintenance),
+    /// Remove a drained host and revoke its certificates; its name cannot be used again
+    #[command(after_help = "Example:\n  dujiang host remove chengdu-1a")]
+    Remove {
+        /// The host
+        host: HostId,
+        #[command(flatten)]
+        options: DeleteOptions,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+struct Add {
+    /// The host's name
+    host: HostId,
+    /// Its data center
+    #[arg(long)]
+    dc: DcId,
+    /// Its IP address, within the data center's network
+    #[arg(long, value_name = "IP")]
+    address: IpAddr,
+    /// Make it the data center's control host, in place of a removed one
+    #[arg(long)]
+    control_host: bool,
+    /// Maximum number of replicas
+    #[arg(long, value_name = "N", default_value_t = HostCapacity::default().databases)]
+    databases: u16,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Format,
+}
+
+#[derive(Debug, clap::Args)]
+struct Maintenance {
+    /// The host
+    host: HostId,
+    #[command(flatten)]
+    options: StartOptions,
+}
+
+/// Runs the command.
+pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    let (spec, options) = match &args.command {
+        Command::Add(args) => return add(args, context),
+        Command::Remove { host, options } => {
+            let client = context.client()?;
+            return context.block_on(deletion::delete(
+                options,
+                &client,
+                HostSpec::PLURAL,
+                host.as_str(),
+                None,
+            ));
+        }
+        Command::Cordon(it) => (OperationSpec::new(&CordonHost { host: it.host.clone() }), &it.options),
+        Command::Uncordon(it) => (OperationSpec::new(&UncordonHost { host: it.host.clone() }), &it.options),
+        Command::Drain(it) => (OperationSpec::new(&DrainHost { host: it.host.clone() }), &it.options),
+    };
+    operations::start(&spec, options, context)
+}
+
+fn add(args: &Add, context: &Context) -> Result<(), Failure> {
+    let (name, capacity) =
+        (&args.host, HostCapacity { databases: args.databases, ..HostCapacity::default() });
+    let spec = HostSpec { dc: args.dc.clone(), address: args.address, control: args.control_host, capacity };
+    let (client, document) = (context.client()?, json!({"spec": spec}));
+    let host = context.call(client.dynamic(HostSpec::PLURAL).put(
+        name.as_str(),
+        &document,
+        Some(Precondition::Absent),
+    ))?;
+    match args.output {
+        Format::Json => output::json(&host),
+        Format::Table => output::line(format_args!(
+            "hosts/{name} created; next: dujiang token create --host {name} --out {name}.token"
+        )),
+    }
+}

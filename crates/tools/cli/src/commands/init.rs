@@ -1,0 +1,56 @@
+//! `dujiang init`: founds a platform on its first host.
+
+use std::path::PathBuf;
+
+use dujiang_api::HostId;
+use dujiang_devcluster::{Failure, install};
+use serde_json::json;
+
+use crate::context::Context;
+use crate::installation::InstallOptions;
+use crate::output::{self, Format};
+use crate::progress::Progress;
+
+/// Install a new platform's first control host on this machine
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Creates the platform's keys, starts the agent and a control plane, and applies the manifest. Units start
+to serve when their hosts have joined. Running it again applies changes of the manifest's resources.
+
+Example:
+  dujiang init -f platform.yaml --host chengdu-1a")]
+pub struct Args {
+    /// The platform manifest, with a `hosts` list
+    #[arg(short, long, value_name = "FILE")]
+    file: PathBuf,
+    /// The manifest's control host that this machine is
+    #[arg(long)]
+    host: HostId,
+    #[command(flatten)]
+    options: InstallOptions,
+}
+
+/// Runs the command.
+pub fn run(Args { file, host, options }: &Args, context: &Context) -> Result<(), Failure> {
+    let progress = Progress::new();
+    let (manifest, first_user) =
+        context.block_on(install::init(file, host, context.data(), options.service(), &progress))?;
+    progress.clear();
+    let (platform, console) = (&manifest.platform, manifest.console_urls());
+    if options.output == Format::Json {
+        return output::json(
+            &json!({"platform": platform, "host": host, "console": console, "first_user": first_user}),
+        );
+    }
+    output::line(format_args!("{platform} is running on {host}"))?;
+    if let Some(url) = console.first() {
+        output::line(format_args!("console: {url}"))?;
+    }
+    if let Some(user) = first_user {
+        output::line(format_args!(
+            "first user: {}, one-time password: {}",
+            user.name, user.one_time_password
+        ))?;
+    }
+    output::line("for each other host, run `dujiang token create --host NAME --out NAME.token` here")
+}

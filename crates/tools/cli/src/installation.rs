@@ -1,0 +1,34 @@
+//! Options and progress output that `init` and `join` share.
+
+use dujiang_devcluster::install::Service;
+use dujiang_devcluster::supervisor::Reporter;
+
+use crate::output::Format;
+use crate::progress::Progress;
+
+#[derive(Debug, clap::Args)]
+pub(crate) struct InstallOptions {
+    /// Do not start the systemd unit; wait until `dujiang agent` is started by other means
+    #[arg(long)]
+    no_start: bool,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    pub(crate) output: Format,
+}
+
+impl InstallOptions {
+    pub(crate) fn service(&self) -> Service {
+        if self.no_start { Service::External } else { Service::Systemd }
+    }
+}
+
+impl Reporter for Progress {
+    fn progress(&self, message: &str) {
+        self.update(message);
+    }
+
+    fn note(&self, line: &str) {
+        self.clear();
+        eprintln!("{line}");
+    }
+}

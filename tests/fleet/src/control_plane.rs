@@ -1,0 +1,95 @@
+//! Runs a real control server on a real etcd member, and reads their resource usage.
+
+use std::fs::File;
+use std::net::{IpAddr, Ipv4Addr};
+use std::path::Path;
+use std::process::{Child, Command};
+use std::sync::Arc;
+
+use dujiang_api::{DcId, PlatformId};
+use dujiang_client::Client;
+use dujiang_pki::{CaDirectory, CertificateAuthority, EtcdFiles, Identity, IssuancePolicy, Role, SpiffeId};
+use dujiang_service::ports::free_port;
+use tempfile::TempDir;
+
+use crate::model::Result;
+
+const LOOPBACK: IpAddr = IpAddr::V4(Ipv4Addr::LOCALHOST);
+
+/// A subprocess that is killed when dropped.
+pub(crate) struct Daemon(Child);
+
+impl Daemon {
+    fn spawn(command: &mut Command, log: &Path) -> Result<Self> {
+        Ok(Self(command.stderr(File::create(log)?).spawn()?))
+    }
+
+    fn process(&self) -> Result<procfs::process::Process> {
+        Ok(procfs::process::Process::new(self.0.id().try_into()?)?)
+    }
+
+    /// User and system time in milliseconds.
+    pub(crate) fn cpu_ms(&self) -> Result<u64> {
+        let stat = self.process()?.stat()?;
+        Ok((stat.utime + stat.stime) * 1_000 / procfs::ticks_per_second())
+    }
+
+    /// Peak resident memory in MiB.
+    pub(crate) fn peak_mib(&self) -> Result<u64> {
+        Ok(self.process()?.status()?.vmhwm.unwrap_or_default() / 1_024)
+    }
+}
+
+impl Drop for Daemon {
+    fn drop(&mut self) {
+        let _ = self.0.kill().and_then(|()| self.0.wait());
+    }
+}
+
+pub(crate) struct ControlPlane {
+    pub(crate) server: Daemon,
+    pub(crate) etcd: Daemon,
+    url: String,
+    ca: Arc<CertificateAuthority>,
+    _dir: TempDir,
+}
+
+impl ControlPlane {
+    /// Starts both processes. The server is ready once it responds as the leader.
+    pub(crate) fn start(dujiang: &Path) -> Result<Self> {
+        let (dir, platform) = (tempfile::tempdir()?, PlatformId::new("fleet")?);
+        let (data, authorities) = (dir.path(), CaDirectory::of(dir.path()));
+        authorities.prepare(&platform, IssuancePolicy::default())?;
+        std::fs::write(data.join("secret"), "5".repeat(64))?;
+        let (member, bundle) =
+            (SpiffeId::in_dc(&platform, &DcId::new("a")?, Role::Store), data.join("store.pem"));
+        authorities.store()?.issue(&member, &[LOOPBACK])?.write(&bundle)?;
+        let [client, peer, url] = [(); 3].map(|()| format!("https://{LOOPBACK}:{}", free_port()));
+        let mut etcd = Command::new("etcd");
+        etcd.args(["--name", "one", "--data-dir"]).arg(data.join("etcd"));
+        etcd.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
+        etcd.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
+        etcd.args(["--initial-cluster", &format!("one={peer}")])
+            .args(EtcdFiles::of(&bundle)?.member_options());
+        let etcd = Daemon::spawn(&mut etcd, &data.join("etcd.log"))?;
+        while std::net::TcpStream::connect(client.trim_start_matches("https://")).is_err() {
+            std::thread::sleep(crate::model::POLL_INTERVAL);
+        }
+        let mut server = Command::new(dujiang);
+        server.args([
+            "control",
+            "--listen",
+            url.trim_start_matches("https://"),
+            "--store",
+            &format!("etcd:{client}"),
+        ]);
+        let server = Daemon::spawn(server.arg("--data").arg(data), &data.join("control.log"))?;
+        Ok(Self { server, etcd, url, ca: Arc::new(authorities.platform()?), _dir: dir })
+    }
+
+    /// A client with its own connections, and a certificate for a SPIFFE path such as `operator/li`.
+    pub(crate) fn client(&self, path: &str) -> Result<Client> {
+        let name = format!("spiffe://{}/{path}", self.ca.platform()).parse()?;
+        Ok(Client::new(std::slice::from_ref(&self.url), &Identity::from_ca(self.ca.clone(), &name, &[])?)?)
+    }
+}
