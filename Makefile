@@ -16,7 +16,7 @@ help: ## list the targets
 # A file of pools extends the default platform, and needs Incus.
 up: build ## build and run examples/two-regions.yaml until Ctrl-C; MANIFEST=examples/cloud.yaml adds Incus
 ifeq ($(shell grep -ls '^kind: Pool' $(MANIFEST)),)
-	$(TARGET)/debug/dujiang up -f $(MANIFEST) $(ARGS)
+	$(TARGET)/debug/dujiang up -f $(MANIFEST) $(if $(filter examples/two-regions.yaml,$(MANIFEST)),--deploy examples/mobile) $(ARGS)
 else
 	@scripts/install-deps incus
 	@scripts/incus start
@@ -47,11 +47,12 @@ test: ## unit and integration tests and the main whole-platform scenarios; ARGS=
 test-engines: ## short tests that need root or Incus
 	@scripts/install-deps test
 	@scripts/install-deps incus
+	@scripts/install-deps kubernetes
 	@scripts/test engines $(ARGS)
 
 test-full: ## all remaining tests: long whole-platform scenarios, API fuzzing and the guides
 	@scripts/install-deps test
-	@[ "$$(id -u)" -ne 0 ] || scripts/install-deps incus
+	@[ "$$(id -u)" -ne 0 ] || { scripts/install-deps incus && scripts/install-deps kubernetes; }
 	@scripts/test full $(ARGS)
 	$(if $(ARGS),,@TARGET=$(TARGET) scripts/guide)
 

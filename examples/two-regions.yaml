@@ -29,6 +29,7 @@ regions:
 applications:
   - name: bank
     command: dujiang-bank
+    sdk: true
     data_centers: [chengdu-1, chengdu-2, guiyang-1]
     instances: 1
     port: 9000

@@ -18,6 +18,7 @@ regions:
 applications:
   - name: bank
     command: dujiang-bank
+    sdk: true
     data_centers: [chengdu-1, chengdu-2]
     instances: 1
     port: 9000

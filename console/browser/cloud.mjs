@@ -22,22 +22,14 @@ const RESOURCES = {
 };
 
 export function cloudScenario(page, checkPage) {
-  const { button, link, heading, navigate, signIn, setPassword, signOut } = actions(page);
+  const { button, link, heading, navigate, put, signIn, setPassword, signOut } = actions(page);
   const dialog = page.getByRole('dialog');
   let password;
 
   /** Runs as an administrator, before there is an approver. */
   const setup = {
     async 'creates tenants and a tenant administrator'() {
-      for (const resource of Object.entries(RESOURCES)) {
-        const [status, body] = await page.evaluate(async ([path, spec]) => {
-          const { csrf } = await (await fetch('/v1/session')).json();
-          const headers = { 'content-type': 'application/json', 'x-csrf-token': csrf };
-          const response = await fetch(`/v1/${path}`, { method: 'PUT', headers, body: JSON.stringify({ spec }) });
-          return [response.status, await response.text()];
-        }, resource);
-        assert([200, 201].includes(status), body);
-      }
+      for (const [path, spec] of Object.entries(RESOURCES)) await put(path, spec);
       await navigate('Users');
       await button('Create user…').click();
       await page.getByLabel('Username', { exact: true }).fill('chen');

@@ -8,6 +8,7 @@ import { checkLargeCluster } from './support/large-cluster.mjs';
 import { actions } from './support/actions.mjs';
 import { cloudScenario } from './cloud.mjs';
 import { coldLoad } from './page-load.mjs';
+import { servicesScenario } from './services.mjs';
 import { keyboard } from './support/keyboard.mjs';
 import { sendTracedRequest } from './support/traced-request.mjs';
 
@@ -19,6 +20,7 @@ const host = createInterface({ input: process.stdin });
 
 const { button, link, heading, navigate, passwordOf, signIn, setPassword, signOut, createUser } = actions(page);
 const cloud = cloudScenario(page, checkPage);
+const services = servicesScenario(page, checkPage);
 const { press } = keyboard(page);
 /** Exceeds the browser's connection limit per origin. */
 const TABS = 7;
@@ -59,6 +61,7 @@ const steps = {
     await button('Run drill…').click({ trial: true });
   },
 
+  ...services.setup,
   ...cloud.setup,
 
   async 'creates users'() {
@@ -187,6 +190,8 @@ const steps = {
     await page.getByText('Ready', { exact: true }).waitFor();
     await checkPage('instance');
   },
+
+  ...services.steps,
 
   async 'drains and undrains by keyboard'() {
     await press(page.getByRole('navigation').getByRole('link', { name: 'Data centers', exact: true }));

@@ -65,7 +65,7 @@ await runSteps({
     await navigate('Operations');
     await button('Review…').click();
     await button('Approve').click();
-    await page.getByRole('row', { name: new RegExp(`Join a host to ${DC}.*Succeeded`) }).waitFor();
+    await page.getByRole('row', { name: new RegExp(`Let the host ${DC}a join.*Succeeded`) }).waitFor();
     await navigate('Data centers');
     assert(await button('Create data center…').isDisabled());
     await signOut('li');
@@ -73,8 +73,8 @@ await runSteps({
 
   async 'extends an application to the data center'() {
     await signIn('admin', password);
-    await navigate('Data centers');
-    await link(DC).click();
+    await navigate('Hosts');
+    await link(`${DC}a`).click();
     await page.getByRole('listitem').getByText('Expires').waitFor();
     await navigate('Applications');
     await link('shop').click();

@@ -1,19 +1,19 @@
 /** Tests the derived state of instances, databases and data centers. */
 import { expect, test } from 'vitest';
-import type { Application, InstanceReport } from '../src/api/generated';
-import { applicationNames, listInstances } from '../src/model/application';
+import type { Application, ApplicationStatus, InstanceReport } from '../src/api/generated';
+import { applicationNames, changedKeys, listInstances, rolloutOf } from '../src/model/application';
 import { databaseAddress, databaseTone, listDatabases } from '../src/model/database';
 import { dataCenterState, routingPropagation } from '../src/model/datacenter';
 import { testResource, testStatus, testUnit } from './fixtures';
 
-const ready: InstanceReport = { address: '127.0.11.10:9000', ready: true, pid: 7, starts: 1, note: '' };
+const ready: InstanceReport = { address: '127.0.11.10:9000', ready: true, pid: 7, starts: 1, note: '', revision: 1 };
 
-const application = (name: string, count: number): Application =>
+const application = (name: string, count: number, status: Partial<ApplicationStatus> = {}): Application =>
   testResource<Application>(
     'Application',
     name,
     { command: name, args: [], data_centers: ['chengdu-1', 'chengdu-2'], instances: count, port: 9000, routes: [] },
-    {},
+    { observed_generation: 1, revisions: [], data_centers: {}, endpoints: [], conditions: [], ...status },
   );
 
 test('lists desired and running instances', () => {
@@ -31,6 +31,32 @@ test('lists desired and running instances', () => {
   ]);
   // Without access to resources, the names come from the status.
   expect(applicationNames(status, {})).toEqual(['bank', 'old-bank']);
+});
+
+test('numbers instances by the serving set, on any host', () => {
+  const status = testStatus();
+  status.agents['chengdu-1']!.instances = { 'gateway@a': ready, 'shop-32@a': ready, 'shop-0@a': { ...ready, ready: false } };
+  const serving = { revision: 2, first: 32 };
+  const data_centers = { 'chengdu-1': { serving, idle: { revision: 3, first: 0 } }, 'chengdu-2': { serving } };
+  const instances = listInstances(status, { shop: application('shop', 1, { data_centers }) });
+  expect(instances.map(({ name, state, idle }) => [name, state, idle])).toEqual([
+    ['shop-32@a', 'ready', false],
+    ['shop-0@a', 'unready', true],
+    ['shop-32', 'absent', false],
+  ]);
+});
+
+test('separates the cause of a failed rollout from its log lines, and ignores an outdated condition', () => {
+  const conditions = [{ type: 'Updated', status: 'False' as const, reason: 'shop-32 exited\none\ntwo', since: '' }];
+  expect(rolloutOf(application('shop', 1, { conditions }))).toMatchObject({ state: 'failed', cause: 'shop-32 exited', logs: 'one\ntwo' });
+  expect(rolloutOf(application('shop', 1, { conditions, observed_generation: 0 }))).toMatchObject({ state: 'progressing', cause: '' });
+});
+
+test('lists the keys that a configuration version changed', () => {
+  const version = (version: number, values: Record<string, string>) => ({ version, values, by: '', at: '' });
+  const history = [version(2, { a: '1', b: '2', d: '' }), version(1, { a: '1', b: '1', c: '1' })];
+  expect([2, 1].map((number) => changedKeys(history, number)?.join(''))).toEqual(['bcd', 'abc']);
+  expect(changedKeys(history.slice(0, 1), 2)).toBeNull();
 });
 
 test('sorts unhealthy databases first', () => {

@@ -1,4 +1,6 @@
 /** Common locators and user actions. */
+import assert from 'node:assert/strict';
+
 export function actions(page) {
   const button = (name) => page.getByRole('button', { name, exact: true });
   const heading = (name) => page.getByRole('heading', { name });
@@ -37,5 +39,17 @@ export function actions(page) {
     return password;
   }
 
-  return { button, link, heading, navigate, passwordOf, signIn, setPassword, signOut, createUser };
+  /** Stores a resource through the API, as the signed-in user. */
+  async function put(path, spec) {
+    const send = async ({ path, spec }) => {
+      const { csrf } = await (await fetch('/v1/session')).json();
+      const headers = { 'content-type': 'application/json', 'x-csrf-token': csrf };
+      const response = await fetch(`/v1/${path}`, { method: 'PUT', headers, body: JSON.stringify({ spec }) });
+      return [response.status, await response.text()];
+    };
+    const [status, body] = await page.evaluate(send, { path, spec });
+    assert([200, 201].includes(status), body);
+  }
+
+  return { button, link, heading, navigate, put, passwordOf, signIn, setPassword, signOut, createUser };
 }

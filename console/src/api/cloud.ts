@@ -1,6 +1,21 @@
 /** Requests for the cloud's resources and cost estimates. */
 import type { Resource } from '../model/resource';
-import type { Environment, Estimate, Flavor, FlowRule, Image, Invoice, Machine, Pool, Project, Template, Tenant, Zone } from './generated';
+import type {
+  Api,
+  Environment,
+  Estimate,
+  Flavor,
+  FlowRule,
+  Image,
+  Invoice,
+  Machine,
+  Pool,
+  Project,
+  Subscription,
+  Template,
+  Tenant,
+  Zone,
+} from './generated';
 import { getOptional } from './http';
 import { listResources, putResource } from './resources';
 import { session } from './session.svelte';
@@ -19,6 +34,8 @@ interface Kinds {
   pools: Pool;
   flowrules: FlowRule;
   invoices: Invoice;
+  apis: Api;
+  subscriptions: Subscription;
 }
 
 export type Lists<Plural extends keyof Kinds> = { [P in Plural]: Kinds[P][] };

@@ -52,5 +52,7 @@ export const formatRate = (rate: number | undefined) => (rate === undefined ? 'â
 export function formatMetric(value: number | null | undefined, unit: Panel['unit']): string {
   if (value == null) return 'â€“';
   if (unit === 'seconds') return value < 1 ? `${formatNumber(value * 1_000)} ms` : t().duration(value * 1_000);
+  // A small error ratio must not be rounded to zero.
+  if (unit === 'ratio' && value < 0.1) return `${Number((value * 100).toPrecision(2))}%`;
   return unit === 'bytes' ? formatBytes(value) : unit === 'ratio' ? `${Math.round(value * 100)}%` : formatCompact(value);
 }

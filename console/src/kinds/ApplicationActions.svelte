@@ -1,4 +1,4 @@
-<!-- Toolbar button that issues access tokens for an application without an external identity provider. -->
+<!-- Toolbar button that issues access tokens for an SDK application without an external identity provider. -->
 <script lang="ts">
   import { live } from '../api/live.svelte';
   import AppTokenDialog from '../components/access/AppTokenDialog.svelte';
@@ -8,7 +8,7 @@
   let { name }: { name: string } = $props();
 </script>
 
-{#if live.applications[name] && !live.applications[name].spec.auth}
+{#if live.applications[name]?.spec.sdk && !live.applications[name].spec.auth}
   <ActionButton label={t().appToken.title} permission="app-tokens.issue">
     {#snippet dialog(onclose)}<AppTokenDialog {name} {onclose} />{/snippet}
   </ActionButton>

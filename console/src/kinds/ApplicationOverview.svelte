@@ -1,9 +1,12 @@
-<!-- Overview tab of an application: instances, metrics, SLOs, operations and logs. -->
+<!-- Overview tab of an application: rollout, instances, metrics, consumers, configuration, SLOs, operations and logs. -->
 <script lang="ts">
   import { live } from '../api/live.svelte';
   import { session } from '../api/session.svelte';
   import RelatedOperations from '../components/operations/RelatedOperations.svelte';
   import InstanceTable from '../components/resources/InstanceTable.svelte';
+  import ConfigHistory from '../components/services/ConfigHistory.svelte';
+  import ConsumerTable from '../components/services/ConsumerTable.svelte';
+  import RolloutStatus from '../components/services/RolloutStatus.svelte';
   import MetricPanels from '../components/telemetry/MetricPanels.svelte';
   import RecentLogs from '../components/telemetry/RecentLogs.svelte';
   import SloTable from '../components/telemetry/SloTable.svelte';
@@ -11,11 +14,15 @@
 
   let { name }: { name: string } = $props();
 
+  const application = $derived(live.applications[name]);
   const units = $derived(live.units.filter(({ spec }) => spec.application === name).map(({ metadata }) => metadata.name));
 </script>
 
-<InstanceTable items={live.instances.filter(({ application }) => application === name)} />
+{#if application}<RolloutStatus {application} />{/if}
+<InstanceTable items={live.instances.filter((instance) => instance.application === name)} />
 <MetricPanels panels={panelsOf.application(name)} />
-{#if session.can('metrics.read')}<SloTable application={name} />{/if}
+<ConsumerTable application={name} />
+<ConfigHistory {name} />
+{#if units.length > 0 && session.can('metrics.read')}<SloTable application={name} />{/if}
 <RelatedOperations plural="units" names={units} />
 <RecentLogs query="process={name}" />

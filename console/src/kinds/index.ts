@@ -3,13 +3,15 @@ import type { Component } from 'svelte';
 import type { Condition, KindInfo, Status } from '../api/generated';
 import { live } from '../api/live.svelte';
 import { formatRate, t, translate } from '../i18n/index.svelte';
-import { INSTANCE_TONES, applicationNames } from '../model/application';
+import { INSTANCE_TONES, applicationNames, rolloutOf } from '../model/application';
 import { PROVISION_TONES } from '../model/cloud';
 import { DATA_CENTER_TONES, dataCenterState } from '../model/datacenter';
 import { formatBytes, formatTime } from '../model/format';
 import { type Resource, type ResourceDraft, formatValue, resolvePointer } from '../model/resource';
 import { type Tone, failoverRisk, isDegraded, observedDurability, replicationMode, standbysOf, unitState, unitTone } from '../model/unit';
 import { freeSlots, nextUnitName } from '../model/unit-defaults';
+import ApiActions from './ApiActions.svelte';
+import ApiOverview from './ApiOverview.svelte';
 import ApplicationActions from './ApplicationActions.svelte';
 import ApplicationOverview from './ApplicationOverview.svelte';
 import DataCenterActions from './DataCenterActions.svelte';
@@ -76,11 +78,13 @@ const applications: KindExtension = {
   row(_, name) {
     const instances = live.instances.filter(({ application }) => application === name);
     const ready = instances.filter(({ state }) => state === 'ready').length;
+    const resource = live.applications[name];
+    const failed = resource && rolloutOf(resource).state === 'failed';
     return {
-      resource: live.applications[name],
+      resource,
       health: {
-        tone: ready === 0 ? 'critical' : ready < instances.length ? 'warning' : 'ok',
-        text: t().instances.ready(ready, instances.length),
+        tone: ready === 0 ? 'critical' : failed || ready < instances.length ? 'warning' : 'ok',
+        text: t().instances.ready(ready, instances.length) + (failed ? ` · ${t().rollout.states.failed}` : ''),
       },
       cells: () => ({ units: live.units.filter(({ spec }) => spec.application === name).length }),
     };
@@ -116,6 +120,7 @@ type DocumentComponent = Component<{ resource: Resource }>;
 
 /** Extensions that need only the resource's document. */
 export const DOCUMENT_EXTENSIONS: Record<string, { Actions?: DocumentComponent; Overview?: DocumentComponent }> = {
+  apis: { Actions: ApiActions, Overview: ApiOverview },
   hosts: { Actions: HostActions, Overview: HostOverview },
   machines: { Actions: MachineActions },
   snapshots: { Actions: SnapshotActions },
@@ -134,7 +139,7 @@ export function columnsOf(kind: KindInfo): string[] {
 }
 
 function formatCell(field: string, value: unknown): string {
-  if (typeof value === 'boolean' || (field === 'type' && value)) return translate(t().values, String(value));
+  if (typeof value === 'boolean' || (['type', 'scheduling'].includes(field) && value)) return translate(t().values, String(value));
   return typeof value === 'string' && /^\d{4}-\d\d-\d\dT[\d:.]+Z$/.test(value) ? formatTime(value) : formatValue(value);
 }
 

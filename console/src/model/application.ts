@@ -1,5 +1,6 @@
-/** Derives application instances from specs and agent reports. */
-import type { Application, InstanceReport, Status } from '../api/generated';
+/** Derives application instances, rollouts and configuration changes from resources and agent reports. */
+import type { Application, ConfigVersion, InstanceReport, Status } from '../api/generated';
+import { changedFields } from './resource';
 import type { Tone } from './unit';
 
 /** A desired or running instance. */
@@ -8,6 +9,8 @@ export interface Instance {
   dc: string;
   name: string;
   state: 'ready' | 'unready' | 'absent' | 'unknown';
+  /** Whether its revision is starting or was just replaced, and so receives no requests. */
+  idle: boolean;
   /** The agent's last report. */
   report: InstanceReport | null;
 }
@@ -17,25 +20,33 @@ export const INSTANCE_TONES = { ready: 'ok', unready: 'warning', absent: 'warnin
   Tone
 >;
 
-/** Instances are named `APPLICATION-INDEX`. */
+/** Removes the `@HOST` suffix that names have in a data center with several hosts. */
+export const processName = (instance: string) => instance.replace(/@.*/, '');
+
+/** Instances are named `APPLICATION-NUMBER`. */
 function applicationOf(instance: string): string | null {
-  return /^(.+)-\d+$/.exec(instance)?.[1] ?? null;
+  return /^(.+)-\d+$/.exec(processName(instance))?.[1] ?? null;
 }
 
 /** All desired and running instances. `applications` is empty for users who cannot read resources. */
 export function listInstances(status: Status, applications: Record<string, Application>): Instance[] {
   return Object.entries(status.agents).flatMap(([dc, agent]) => {
     const names = new Set(Object.keys(agent.instances));
-    for (const [name, { spec }] of Object.entries(applications)) {
+    const reported = new Set([...names].map(processName));
+    const idle = new Set<string>();
+    for (const [application, { spec, status }] of Object.entries(applications)) {
       if (!spec.data_centers.includes(dc)) continue;
-      for (let index = 0; index < spec.instances; index++) names.add(`${name}-${index}`);
+      const sets = status.data_centers?.[dc];
+      const namesFrom = (first: number) => Array.from({ length: spec.instances }, (_, index) => `${application}-${first + index}`);
+      for (const name of namesFrom(sets?.serving.first ?? 0)) if (!reported.has(name)) names.add(name);
+      for (const name of sets?.idle ? namesFrom(sets.idle.first) : []) idle.add(name);
     }
     return [...names].flatMap((name) => {
       const application = applicationOf(name);
       if (application === null) return []; // the gateway
       const report = agent.instances[name] ?? null;
       const state = !agent.reporting ? 'unknown' : !report ? 'absent' : report.ready ? 'ready' : 'unready';
-      return [{ application, dc, name, state, report }];
+      return [{ application, dc, name, state, idle: idle.has(processName(name)), report }];
     });
   });
 }
@@ -45,4 +56,22 @@ export function applicationNames(status: Status, applications: Record<string, Ap
   const ofUnits = Object.values(status.units).map(({ unit }) => unit.spec.application);
   const running = listInstances(status, applications).map(({ application }) => application);
   return [...new Set([...Object.keys(applications), ...ofUnits, ...running])].sort();
+}
+
+export const ROLLOUT_TONES = { complete: 'ok', progressing: 'warning', failed: 'critical' } as const satisfies Record<string, Tone>;
+
+/** Interprets the `Updated` condition. A failure's reason continues with the instance's last log lines. */
+export function rolloutOf({ metadata, status }: Application) {
+  const isCurrent = status.observed_generation === metadata.generation;
+  const condition = isCurrent ? status.conditions?.find(({ type }) => type === 'Updated') : undefined;
+  const state = ({ True: 'complete', Unknown: 'progressing', False: 'failed' } as const)[condition?.status ?? 'Unknown'];
+  const [cause = '', ...lines] = condition?.reason.split('\n') ?? [];
+  return { state, cause, logs: lines.join('\n'), since: condition?.since };
+}
+
+/** The keys that a configuration version added, changed or removed; `null` if its predecessor is no longer kept. */
+export function changedKeys(history: ConfigVersion[], version: number): string[] | null {
+  const valuesOf = (number: number) => (number === 0 ? {} : history.find((other) => other.version === number)?.values);
+  const [before, after] = [valuesOf(version - 1), valuesOf(version)];
+  return before && after ? changedFields(before, after).map(({ path }) => path) : null;
 }

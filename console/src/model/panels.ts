@@ -1,7 +1,9 @@
 /** PromQL queries of each page's metric panels. */
 
+type RequestPanelName = 'requests' | 'errors' | 'medianLatency' | 'latency';
+
 export interface Panel {
-  name: 'requests' | 'latency' | 'cpu' | 'cpuUtilization' | 'memory' | 'network' | 'memoryFree' | 'diskFree' | 'lag' | 'diskWrites';
+  name: RequestPanelName | 'cpu' | 'cpuUtilization' | 'memory' | 'network' | 'memoryFree' | 'diskFree' | 'lag' | 'diskWrites';
   query: string;
   unit: 'number' | 'seconds' | 'bytes' | 'ratio';
 }
@@ -19,11 +21,17 @@ const requests = (metric: string, selector: string, by = ''): Panel => ({
   unit: 'number',
 });
 
-const latency = (metric: string, selector: string): Panel => ({
-  name: 'latency',
-  query: `histogram_quantile(0.99, sum by (le) (rate(${metric}${selector}[5m])))`,
+const latency = (metric: string, selector: string, quantile: 0.5 | 0.99 = 0.99): Panel => ({
+  name: quantile === 0.5 ? 'medianLatency' : 'latency',
+  query: `histogram_quantile(${quantile}, sum by (le) (rate(${metric}${selector}[5m])))`,
   unit: 'seconds',
 });
+
+/** The share of 5xx responses. It is zero without errors, and absent without requests. */
+function errors(service: string): Panel {
+  const rate = (labels = {}) => requests('dujiang_gateway_calls_total', labelSelector({ service, ...labels })).query;
+  return { name: 'errors', query: `(${rate({ status: '5xx' })} or vector(0)) / ${rate()}`, unit: 'ratio' };
+}
 
 /** CPU, memory and network panels of the selected processes. */
 function processes(selector: string, by = ''): Panel[] {
@@ -57,13 +65,16 @@ export const panelsOf = {
       ...processes(selector),
     ];
   },
-  application: (process: string): Panel[] => [
-    requests('dujiang_app_requests_total', labelSelector({ process }), 'dc'),
-    latency('dujiang_app_request_duration_seconds_bucket', labelSelector({ process })),
-    ...processes(labelSelector({ process }), 'dc'),
+  application: (service: string): Panel[] => [
+    requests('dujiang_gateway_calls_total', labelSelector({ service }), 'dc'),
+    errors(service),
+    latency('dujiang_gateway_call_duration_seconds_bucket', labelSelector({ service }), 0.5),
+    latency('dujiang_gateway_call_duration_seconds_bucket', labelSelector({ service })),
+    ...processes(labelSelector({ process: service }), 'dc'),
   ],
-  instance: (process: string, dc: string, name: string, address: string): Panel[] => {
+  instance: (process: string, dc: string, name: string, address: string, hasSidecar: boolean): Panel[] => {
     const selector = labelSelector({ process, dc, instance: address });
+    if (hasSidecar) return [requests('dujiang_sidecar_responses_total', selector), ...processes(labelSelector({ dc, name }))];
     return [
       requests('dujiang_app_requests_total', selector),
       latency('dujiang_app_request_duration_seconds_bucket', selector),

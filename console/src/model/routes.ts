@@ -7,6 +7,7 @@ const ROUTES = {
   database: '/databases/*/*',
   instance: '/applications/*/*/*',
   report: '/reports/*/*',
+  servicemap: '/servicemap',
   explore: '/explore',
   alerts: '/alerts',
   runbook: '/alerts/*',

@@ -7,13 +7,16 @@
   import Properties from '../components/ui/Properties.svelte';
   import StatusLabel from '../components/ui/StatusLabel.svelte';
   import { t } from '../i18n/index.svelte';
-  import { INSTANCE_TONES } from '../model/application';
+  import { INSTANCE_TONES, processName } from '../model/application';
   import { panelsOf } from '../model/panels';
   import { pathTo } from '../model/routes';
 
   let { application, dc, name }: { application: string; dc: string; name: string } = $props();
 
   const instance = $derived(live.instances.find((other) => other.dc === dc && other.name === name));
+  const spec = $derived(live.applications[application]?.spec);
+  const hasSidecar = $derived(!!spec && !spec.sdk);
+  const process = $derived(processName(name));
 </script>
 
 {#if instance}
@@ -25,14 +28,18 @@
       [t().fields.application, application, pathTo('applications', application)],
       [t().fields.dc, dc, pathTo('datacenters', dc)],
       [t().fields.address, report?.address],
+      [t().fields.revision, report?.revision],
       ['PID', report?.pid],
       [t().fields.starts, report?.starts],
       [t().fields.message, report?.ready ? null : report?.note],
     ]}
   />
-  {#if report}<MetricPanels panels={panelsOf.instance(application, dc, name, report.address)} />{/if}
-  <RecentLogs title={t().operations.events} query={`process=agent "${name}"`} {dc} />
-  <RecentLogs query="instance={name}" {dc} />
+  {#if report?.failure}<pre lang="en">{report.failure}</pre>{/if}
+  {#key hasSidecar}
+    {#if report}<MetricPanels panels={panelsOf.instance(application, dc, process, report.address, hasSidecar)} />{/if}
+  {/key}
+  <RecentLogs title={t().operations.events} query={`process=agent "${process}"`} {dc} />
+  <RecentLogs query="instance={process}" {dc} />
 {:else if live.status}
   <h1>{t().notFound}</h1>
 {:else}

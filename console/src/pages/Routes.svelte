@@ -21,6 +21,7 @@
   import ResourceListPage from './ResourceListPage.svelte';
   import ResourcePage from './ResourcePage.svelte';
   import RunbookPage from './RunbookPage.svelte';
+  import ServiceMapPage from './ServiceMapPage.svelte';
   import UsersPage from './UsersPage.svelte';
 
   const { name: page, params } = $derived(
@@ -38,6 +39,7 @@
 {:else if page === 'portal' || page === 'overview'}<PortalPage />
 {:else if page === 'capacity'}<CapacityPage />
 {:else if page === 'flows'}<FlowMatrixPage />
+{:else if page === 'servicemap'}<ServiceMapPage />
 {:else if page === 'databases'}<DatabaseListPage />
 {:else if page === 'database'}<DatabasePage unit={first} dc={second} />
 {:else if page === 'instance'}<InstancePage application={first} dc={second} name={third} />

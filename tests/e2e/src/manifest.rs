@@ -48,6 +48,7 @@ pub(crate) fn manifest(networks: &Networks, lists: Option<&[&str]>) -> String {
         "applications:
   - name: bank
     command: dujiang-bank
+    sdk: true
     args: [--first-day, \"{FIRST_DAY}\", --clearing, simulated, --bank-code, \"402651000017\"]
     data_centers: [{all}]
     instances: 1
@@ -81,6 +82,7 @@ pub(crate) fn manifest(networks: &Networks, lists: Option<&[&str]>) -> String {
             text,
             "  - name: lists
     command: dujiang-lists
+    sdk: true
     args: {args:?}
     data_centers: [{all}]
     instances: 1

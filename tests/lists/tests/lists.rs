@@ -29,7 +29,7 @@ impl Instance {
         let dir = tempfile::tempdir().unwrap();
         let units = dir.path().join("units.json");
         let file = json!({"dc": "a", "mesh": "https://127.0.0.1:9", "units": [{
-            "unit": "unit-1", "application": "lists", "host": "127.0.0.1", "port": postgres.port(),
+            "unit": "unit-1", "application": "app", "host": "127.0.0.1", "port": postgres.port(),
             "database": "app", "role": "app", "slots": ["0-16383"]}]});
         std::fs::write(&units, file.to_string()).unwrap();
         secret(dir.path());

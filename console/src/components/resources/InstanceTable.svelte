@@ -10,19 +10,22 @@
   let { items }: { items: Instance[] } = $props();
 
   const fields = $derived(t().fields);
-  const columns = $derived([fields.name, fields.dc, fields.status, fields.address, { numeric: 'PID' }, { numeric: fields.starts }]);
+  const numeric = $derived([fields.revision, 'PID', fields.starts].map((numeric) => ({ numeric })));
+  const columns = $derived([fields.name, fields.dc, fields.status, fields.address, ...numeric]);
 </script>
 
 <Section title={fields.instances}>
   <Table label={fields.instances} {columns} {items} key={({ dc, name }) => `${dc}/${name}`}>
-    {#snippet row({ application, dc, name, state, report })}
+    {#snippet row({ application, dc, name, state, idle, report })}
       <th class="nowrap"><a href={pathTo('applications', application, dc, name)}>{name}</a></th>
       <td class="nowrap">{dc}</td>
       <td>
         <StatusLabel tone={INSTANCE_TONES[state]}>{t().instances.states[state]}</StatusLabel>
+        {#if idle}<p class="small muted">{t().instances.idle}</p>{/if}
         {#if state === 'unready'}<p class="small muted" lang="en">{report?.note}</p>{/if}
       </td>
       <td><code>{report?.address}</code></td>
+      <td class="number">{report?.revision}</td>
       <td class="number">{report?.pid}</td>
       <td class="number">{report?.starts}</td>
     {/snippet}

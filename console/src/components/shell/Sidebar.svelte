@@ -14,10 +14,13 @@
   /** Built-in pages by group, each with the permission that it needs. */
   const PAGES = {
     workloads: { applications: 'status.read', units: 'status.read', databases: 'status.read' },
+    services: { servicemap: 'metrics.read' },
     infrastructure: { datacenters: 'status.read', hosts: 'resources.read', operations: 'resources.read' },
     observability: { alerts: 'metrics.read', explore: 'metrics.read' },
     security: { users: 'users.read', audit: 'audit.read' },
   };
+
+  const SERVICE_KINDS = ['apis', 'subscriptions', 'configs', 'secrets'];
 
   /** The cloud's kinds by group. These groups are collapsible. */
   const KINDS = {
@@ -30,7 +33,7 @@
   const permitted = (pages: Record<string, string>) =>
     Object.entries(pages).flatMap(([name, action]) => (session.can(action) ? link(name) : []));
   const isBuiltIn = (plural: string) =>
-    Object.values(PAGES).some((pages) => plural in pages) || Object.values(KINDS).flat().includes(plural);
+    Object.values(PAGES).some((pages) => plural in pages) || [SERVICE_KINDS, ...Object.values(KINDS)].flat().includes(plural);
   const readable = (plurals: string[]) => plurals.flatMap((plural) => (discovery.can('resources.read', plural) ? link(plural) : []));
   /** A page that presents the resources of one kind. */
   const view = (name: string, plural: string) => readable([plural]).map(() => link(name));
@@ -45,6 +48,7 @@
       ? [{ href: '/', label: t().nav.portal }, link('operations')]
       : [{ href: '/', label: t().nav.overview }, ...view('portal', 'tenants')],
     workloads: session.isTenantUser ? [] : permitted(PAGES.workloads),
+    services: [...(session.isTenantUser ? [] : permitted(PAGES.services)), ...readable(SERVICE_KINDS)],
     infrastructure: session.isTenantUser ? [] : [...permitted(PAGES.infrastructure), ...view('capacity', 'pools')],
     cloud: readable(KINDS.cloud),
     catalog: readable(KINDS.catalog),

@@ -4,6 +4,7 @@ import * as cloud from './cloud';
 import * as common from './common';
 import * as operations from './operations';
 import * as resources from './resources';
+import * as services from './services';
 import * as telemetry from './telemetry';
 
 export const en = {
@@ -12,6 +13,7 @@ export const en = {
   ...cloud.messages,
   ...operations.messages,
   ...resources.messages,
+  ...services.messages,
   ...telemetry.messages,
 };
 

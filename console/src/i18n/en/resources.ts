@@ -92,8 +92,13 @@ export const messages = {
     tabs: { overview: 'Overview', details: 'Details', form: 'Form', yaml: 'YAML' },
     kinds: {
       datacenter: 'data center',
+      host: 'host',
       application: 'application',
       unit: 'unit',
+      config: 'configuration',
+      secret: 'secret',
+      api: 'API',
+      subscription: 'subscription',
       machine: 'machine',
       volume: 'volume',
       snapshot: 'snapshot',
@@ -151,6 +156,7 @@ export const messages = {
   },
   instances: {
     states: { ready: 'Ready', unready: 'Not ready', absent: 'Not started', unknown: 'Unknown' },
+    idle: 'Receives no requests',
     ready: (ready: number, total: number) => `${ready} of ${total} ready`,
   },
   datacenters: {

@@ -28,6 +28,8 @@ export const messages = {
   panels: {
     none: 'No data',
     requests: 'Requests per second',
+    errors: 'Error ratio',
+    medianLatency: 'p50 latency',
     latency: 'p99 latency',
     cpu: 'CPU usage (cores)',
     cpuUtilization: 'CPU utilization',

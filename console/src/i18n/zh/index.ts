@@ -5,6 +5,7 @@ import * as cloud from './cloud';
 import * as common from './common';
 import * as operations from './operations';
 import * as resources from './resources';
+import * as services from './services';
 import * as telemetry from './telemetry';
 
 export const zh: Messages = {
@@ -13,5 +14,6 @@ export const zh: Messages = {
   ...cloud.messages,
   ...operations.messages,
   ...resources.messages,
+  ...services.messages,
   ...telemetry.messages,
 };

@@ -92,8 +92,13 @@ export const messages = {
     tabs: { overview: '概览', details: '详情', form: '表单', yaml: 'YAML' },
     kinds: {
       datacenter: '数据中心',
+      host: '主机',
       application: '应用',
       unit: '单元',
+      config: '配置',
+      secret: '密钥',
+      api: ' API',
+      subscription: '订阅',
       machine: '云主机',
       volume: '云硬盘',
       snapshot: '快照',
@@ -151,6 +156,7 @@ export const messages = {
   },
   instances: {
     states: { ready: '就绪', unready: '未就绪', absent: '未启动', unknown: '未知' },
+    idle: '不接收请求',
     ready: (ready: number, total: number) => `${ready}/${total} 就绪`,
   },
   datacenters: {

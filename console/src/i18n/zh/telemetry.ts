@@ -28,6 +28,8 @@ export const messages = {
   panels: {
     none: '暂无数据',
     requests: '每秒请求数',
+    errors: '错误率',
+    medianLatency: 'p50 延迟',
     latency: 'p99 延迟',
     cpu: 'CPU 用量（核）',
     cpuUtilization: 'CPU 使用率',

@@ -14,8 +14,8 @@ use x509_parser::extensions::GeneralName;
 use crate::error::Error;
 use crate::spiffe::SpiffeId;
 
-/// Size limit; a bundle has about 2 KB.
-const BYTES_MAX: u64 = 64 << 10;
+/// Size limit; a bundle has about 2 KB, and 40 bytes for each removed host.
+const BYTES_MAX: u64 = 1 << 20;
 /// Characters of a line in PEM.
 const PEM_LINE: usize = 64;
 
@@ -25,6 +25,8 @@ pub struct Bundle {
     certificate: String,
     ca_certificate: String,
     key: String,
+    /// Empty unless the certificate is a database's.
+    revocation_list: String,
 }
 
 impl fmt::Debug for Bundle {
@@ -77,7 +79,18 @@ impl CertificateInfo {
 impl Bundle {
     /// Assembles a bundle from PEM blocks.
     pub(crate) fn new(certificate: String, ca_certificate: String, key: String) -> Self {
-        Self { certificate, ca_certificate, key }
+        Self { certificate, ca_certificate, key, revocation_list: String::new() }
+    }
+
+    /// Replaces the PEM revocation list.
+    #[must_use]
+    pub fn with_revocation_list(self, revocation_list: String) -> Self {
+        Self { revocation_list, ..self }
+    }
+
+    /// The PEM revocation list against which the holder checks its clients.
+    pub fn revocation_list(&self) -> &str {
+        &self.revocation_list
     }
 
     /// Combines a request's key with the CA's response. Fails if the certificate is for another key.
@@ -91,9 +104,9 @@ impl Bundle {
         Ok(bundle)
     }
 
-    /// Certificate, CA certificate and key, concatenated.
+    /// Certificate, CA certificate, key and revocation list, concatenated.
     pub fn to_pem(&self) -> String {
-        format!("{}{}{}", self.certificate, self.ca_certificate, self.key)
+        format!("{}{}{}{}", self.certificate, self.ca_certificate, self.key, self.revocation_list)
     }
 
     /// Certificate and key, for programs that read the CA certificate from a separate file.
@@ -128,11 +141,11 @@ impl Bundle {
         let [certificate, ca_certificate, key] = parts[..] else {
             return Err(Error::Invalid("expected three dot-separated parts".to_owned()));
         };
-        let bundle = Self {
-            certificate: pem("CERTIFICATE", certificate),
-            ca_certificate: pem("CERTIFICATE", ca_certificate),
-            key: pem("PRIVATE KEY", key),
-        };
+        let bundle = Self::new(
+            pem("CERTIFICATE", certificate),
+            pem("CERTIFICATE", ca_certificate),
+            pem("PRIVATE KEY", key),
+        );
         bundle.certified_key()?;
         Ok(bundle)
     }
@@ -155,6 +168,7 @@ impl Bundle {
             certificate: block("CERTIFICATE")?,
             ca_certificate: block("CERTIFICATE")?,
             key: block("PRIVATE KEY")?,
+            revocation_list: block("X509 CRL").unwrap_or_default(),
         })
     }
 
@@ -163,7 +177,7 @@ impl Bundle {
         let file = |source| Error::File { operation: "read", path: path.to_owned(), source };
         let unusable = |reason: String| Error::Unusable { path: path.to_owned(), reason };
         if fs::metadata(path).map_err(file)?.len() > BYTES_MAX {
-            return Err(unusable("the file is larger than 64 KiB".to_owned()));
+            return Err(unusable("the file is larger than 1 MiB".to_owned()));
         }
         let text = fs::read_to_string(path).map_err(file)?;
         Self::from_pem(&text).map_err(|error| unusable(error.to_string()))

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use std::{fmt, fs};
 
-use dujiang_api::PlatformId;
+use dujiang_api::{HostId, PlatformId};
 use dujiang_service::files;
 use rcgen::{
     BasicConstraints, Certificate, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
@@ -21,7 +21,8 @@ use crate::bundle::{Bundle, write_secret};
 use crate::engine::EngineIdentity;
 use crate::error::Error;
 use crate::issuer::TokenIssuer;
-use crate::spiffe::SpiffeId;
+use crate::revocation;
+use crate::spiffe::{Role, SpiffeId, application_dns_name};
 
 /// Default certificate lifetime. Renewal at the halfway point tolerates a control plane outage of 12 hours.
 pub const LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
@@ -195,7 +196,17 @@ impl CertificateAuthority {
     ) -> Result<Bundle, Error> {
         let key = KeyPair::generate()?;
         let certificate = self.certify(&key, name, addresses, &[], lifetime)?;
-        Ok(Bundle::new(certificate.pem(), self.certificate.clone(), key.serialize_pem()))
+        let bundle = Bundle::new(certificate.pem(), self.certificate.clone(), key.serialize_pem());
+        Ok(bundle.with_revocation_list(self.revocation_list(name, &[])?))
+    }
+
+    /// The PEM revocation list that the holder of `name` needs, given the removed hosts. Empty unless it is a database.
+    pub fn revocation_list(&self, name: &SpiffeId, removed: &[HostId]) -> Result<String, Error> {
+        if name.role() != Role::Postgres {
+            return Ok(String::new());
+        }
+        // An expired list would reject every client.
+        Ok(revocation::list_of(removed, validity(CA_LIFETIME)).signed_by(&self.issuer)?.pem()?)
     }
 
     /// Signs a PEM certificate signing request. Only its public key is used, after its signature is verified.
@@ -242,13 +253,18 @@ impl CertificateAuthority {
         let uri = name.to_string().as_str().try_into()?;
         params.subject_alt_names = vec![SanType::URI(uri)];
         params.subject_alt_names.extend(addresses.iter().copied().map(SanType::IpAddress));
-        for dns_name in dns_names {
+        let own_name = name.subject().filter(|_| name.role() == Role::Application).map(application_dns_name);
+        for dns_name in dns_names.iter().chain(&own_name) {
             params.subject_alt_names.push(SanType::DnsName(dns_name.as_str().try_into()?));
         }
         params.key_usages = vec![KeyUsagePurpose::DigitalSignature];
         // Most processes are both servers and clients.
         params.extended_key_usages =
             vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
+        params.serial_number = name
+            .host()
+            .filter(|_| matches!(name.role(), Role::Postgres | Role::Application))
+            .map(revocation::serial_number);
         params.use_authority_key_identifier_extension = true;
         (params.not_before, params.not_after) = validity(lifetime);
         Ok(params.signed_by(key, &self.issuer)?)

@@ -10,6 +10,7 @@ use dujiang_api::protocol::{HostKeys, Secret};
 use dujiang_api::{AppId, UnitId};
 use ring::hmac::{self, HMAC_SHA256, Key};
 
+use crate::application_key::ApplicationKey;
 use crate::spiffe::{AGENT_DATABASE_ROLE, READ_ONLY_DATABASE_ROLE, REPLICATION_DATABASE_ROLE};
 
 /// Messages need a separate key: otherwise the signature of the body `UNIT/ROLE` would be a database password.
@@ -71,16 +72,18 @@ impl Keyring {
         }
     }
 
-    /// Whether it has the passwords of a unit.
+    /// Whether it has all passwords of a unit, as a host with a replica needs.
     pub fn covers(&self, unit: &UnitId) -> bool {
         match &self.passwords {
             Passwords::Derived(_) => true,
-            Passwords::Listed(keys, _) => keys.passwords.contains_key(unit),
+            Passwords::Listed(keys, _) => {
+                keys.passwords.get(unit).is_some_and(|it| it.contains_key(AGENT_DATABASE_ROLE))
+            }
         }
     }
 
     /// The password of a role in a unit's database: HMAC-SHA-256 of `UNIT/ROLE` under the platform secret, in
-    /// hexadecimal. Empty, which PostgreSQL never accepts, unless the keyring [covers](Self::covers) the unit.
+    /// hexadecimal. Empty, which PostgreSQL never accepts, if the keyring lacks it.
     pub fn password(&self, unit: &UnitId, role: &str) -> String {
         match &self.passwords {
             Passwords::Derived(key) => {
@@ -90,6 +93,30 @@ impl Keyring {
                 keys.passwords.get(unit).and_then(|roles| roles.get(role)).cloned().unwrap_or_default().0
             }
         }
+    }
+
+    /// The key of an application, if the keyring has it.
+    pub fn application_key(&self, application: &AppId) -> Option<ApplicationKey> {
+        match &self.passwords {
+            Passwords::Derived(key) => {
+                let tag = hmac::sign(key, format!("dujiang application {application}").as_bytes());
+                Some(ApplicationKey(Secret(HEXLOWER.encode(tag.as_ref()))))
+            }
+            Passwords::Listed(keys, _) => keys.application_keys.get(application).cloned().map(ApplicationKey),
+        }
+    }
+
+    /// The subset for an instance: its application's passwords in these units, as far as the keyring has them.
+    pub fn export_application<'a>(
+        &self,
+        application: &AppId,
+        units: impl Iterator<Item = &'a UnitId>,
+    ) -> HostKeys {
+        let passwords = units.map(|unit| (unit.clone(), self.password(unit, application.as_str())));
+        let passwords = passwords.filter(|(_, password)| !password.is_empty());
+        let passwords =
+            passwords.map(|(unit, password)| (unit, [(application.to_string(), Secret(password))].into()));
+        HostKeys { passwords: passwords.collect(), ..self.export([]) }
     }
 
     /// The subset for a host with replicas of these units, each given with its application.
@@ -103,7 +130,11 @@ impl Keyring {
             ];
             (unit.clone(), roles.map(|role| (role.to_owned(), Secret(self.password(unit, role)))).into())
         });
-        HostKeys { passwords: passwords.collect(), message_key: Secret(HEXLOWER.encode(&self.message_key)) }
+        HostKeys {
+            passwords: passwords.collect(),
+            application_keys: [].into(),
+            message_key: Secret(HEXLOWER.encode(&self.message_key)),
+        }
     }
 
     /// The HMAC-SHA-256 signature of a message body, in hexadecimal.

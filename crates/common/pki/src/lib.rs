@@ -7,6 +7,7 @@
 
 mod acceptor;
 mod allowed_peers;
+mod application_key;
 mod bundle;
 mod ca;
 mod clients;
@@ -21,6 +22,7 @@ mod keyring;
 mod listener;
 mod public;
 mod reload;
+mod revocation;
 mod spiffe;
 mod tls;
 mod uds;
@@ -31,6 +33,7 @@ pub mod testing;
 
 pub use acceptor::{Acceptor, Peer};
 pub use allowed_peers::AllowedPeers;
+pub use application_key::ApplicationKey;
 pub use bundle::{Bundle, SigningRequest};
 pub use ca::{CaDirectory, CertificateAuthority, IssuancePolicy, LIFETIME, ca_file};
 pub use clients::{Connector, anonymous_http_client, external_http_client, http_client, plain_http_client};
@@ -44,8 +47,9 @@ pub use keyring::Keyring;
 pub use listener::TlsListener;
 pub use public::{PublicAcceptor, ServerCertificate};
 pub use reload::CertificateReloader;
+pub use revocation::revoked_serial_numbers;
 pub use spiffe::{
     AGENT_DATABASE_ROLE, READ_ONLY_DATABASE_ROLE, REPLICATION_DATABASE_ROLE, Role, STORE_COMMON_NAME,
-    SpiffeId,
+    SpiffeId, application_dns_name,
 };
 pub use uds::{UdsListener, accept_uds, connect_uds};

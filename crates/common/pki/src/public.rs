@@ -125,6 +125,14 @@ impl fmt::Debug for PublicAcceptor {
 }
 
 impl PublicAcceptor {
+    /// Also offers HTTP/2, which the caller must then serve.
+    #[must_use]
+    pub fn with_http2(self) -> Self {
+        let mut config = ServerConfig::clone(self.tls.config());
+        config.alpn_protocols.insert(0, b"h2".to_vec());
+        Self { tls: TlsAcceptor::from(Arc::new(config)), ..self }
+    }
+
     /// An acceptor without certificates; handshakes fail until some are set.
     pub fn new() -> Result<Self, Error> {
         let resolver = Arc::new(SniResolver::default());

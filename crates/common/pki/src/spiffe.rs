@@ -19,6 +19,11 @@ pub const READ_ONLY_DATABASE_ROLE: &str = "dujiang_readonly";
 /// Common name that distinguishes etcd members from etcd clients.
 pub const STORE_COMMON_NAME: &str = "etcd";
 
+/// The DNS name in an application's certificates, for clients that verify servers by name only. It does not resolve.
+pub fn application_dns_name(application: &str) -> String {
+    format!("{application}.application.invalid")
+}
+
 /// The function of a certificate's holder.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]

@@ -17,7 +17,7 @@ use crate::bundle::CertificateInfo;
 use crate::crypto::{VERSIONS, provider};
 use crate::error::Error;
 use crate::identity::Identity;
-use crate::spiffe::SpiffeId;
+use crate::spiffe::{Role, SpiffeId, application_dns_name};
 
 /// Server configuration. Resumption is disabled so that every connection presents a currently valid
 /// certificate.
@@ -34,7 +34,7 @@ pub(crate) fn server(identity: &Identity, allowed: AllowedPeers) -> Result<Serve
     Ok(config)
 }
 
-/// Client configuration. The server certificate must also list the dialed address.
+/// Client configuration. The server certificate must also list the dialed address, unless it is an application's.
 pub(crate) fn client(identity: &Identity, allowed: AllowedPeers) -> Result<ClientConfig, Error> {
     client_with(provider(), identity, allowed)
 }
@@ -145,6 +145,12 @@ impl ServerCertVerifier for ServerVerifier {
         ocsp_response: &[u8],
         now: UnixTime,
     ) -> Result<ServerCertVerified, rustls::Error> {
+        // A Pod's address is not known when its application's certificate is issued.
+        let name = CertificateInfo::parse(certificate).map(|info| info.name).ok();
+        let application =
+            name.as_ref().filter(|name| name.role() == Role::Application).and_then(SpiffeId::subject);
+        let own_name = application.and_then(|name| ServerName::try_from(application_dns_name(name)).ok());
+        let server_name = own_name.as_ref().unwrap_or(server_name);
         let verified =
             self.inner.verify_server_cert(certificate, intermediates, server_name, ocsp_response, now)?;
         self.peer_check.verify(certificate)?;

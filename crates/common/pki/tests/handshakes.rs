@@ -74,9 +74,12 @@ async fn rejects_wrong_role_ca_data_center_or_address() {
         assert!(peer.is_err() && result.is_err(), "server {} was accepted", untrusted.name());
     }
     let elsewhere = IpAddr::from([127, 0, 0, 2]);
+    let to_gateway = connector(&instance, &[Role::Gateway]);
+    let (peer, result) = handshake(acceptor(&gateway, &[Role::Application]), to_gateway, elsewhere).await;
+    assert!(peer.is_err() && result.is_err(), "an address the certificate does not name");
     let (peer, result) =
         handshake(acceptor(&instance, &[Role::Gateway]), to_instance(&gateway), elsewhere).await;
-    assert!(peer.is_err() && result.is_err(), "an address the certificate does not name");
+    assert!(peer.is_ok() && result.is_ok(), "an application is verified by its name");
 }
 
 #[tokio::test]

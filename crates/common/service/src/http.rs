@@ -196,7 +196,7 @@ impl Server {
         http.timer(TokioTimer::new())
             .header_read_timeout(limits.header_timeout)
             .max_buf_size(limits.header_bytes);
-        let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service));
+        let mut connection = pin!(http.serve_connection(TokioIo::new(stream), service).with_upgrades());
         let max_age = max_age.into_iter().chain(limits.max_age).min();
         tokio::select! {
             result = connection.as_mut() => return result.map_err(io::Error::other),

@@ -123,6 +123,18 @@ pub async fn admit_created(app: &App, caller: &Caller, document: Document) -> Ap
     admit(app, &mut AdmissionRequest { new, ..AdmissionRequest::empty(caller, kind, name) }).await
 }
 
+/// Admits and stores a resource on behalf of a controller, which holds the write lock.
+pub async fn create(app: &App, plural: &str, name: &str, input: &Value) -> ApiResult<()> {
+    let caller = Caller::requester("controller");
+    let mut request = AdmissionRequest::load(app, &caller, app.kind(plural)?, name, Some(input)).await?;
+    if request.old.is_some() {
+        return Err(ApiError::new(Code::AlreadyExists, format!("{plural}/{name} exists")));
+    }
+    request.approved = true;
+    admit(app, &mut request).await?;
+    app.commit(request.into_txn()?.1).await.map(drop)
+}
+
 /// Decodes the input and fills in defaults, metadata and the initial status.
 struct Defaulting;
 

@@ -11,7 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use dujiang_api::host::HostSpec;
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
+use dujiang_api::publication::ApiSpec;
 use dujiang_api::resource::Deleted;
+use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Document, Kind as _, Revision};
 use dujiang_service::lock;
@@ -24,8 +26,15 @@ use crate::error::{ApiResult, chain, store_unreachable};
 use crate::state::App;
 use crate::stream::encode;
 
-const PLURALS: [&str; 4] =
-    [ApplicationSpec::PLURAL, DataCenterSpec::PLURAL, HostSpec::PLURAL, UnitSpec::PLURAL];
+const PLURALS: [&str; 7] = [
+    ApplicationSpec::PLURAL,
+    DataCenterSpec::PLURAL,
+    HostSpec::PLURAL,
+    UnitSpec::PLURAL,
+    ConfigSpec::PLURAL,
+    SecretSpec::PLURAL,
+    ApiSpec::PLURAL,
+];
 /// An agent that lags by more events is disconnected, and starts over with a snapshot.
 const QUEUED_MAX: usize = 1_024;
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(2);
@@ -59,9 +68,14 @@ struct Record {
 impl Record {
     /// Skips a corrupt record, which must not break the watch of all others.
     fn of(entry: &Entry) -> Option<Self> {
-        let document: Document = codec::document(entry)
+        let mut document: Document = codec::document(entry)
             .inspect_err(|error| tracing::error!(%error, "omitting a record from a watch"))
             .ok()?;
+        // Agents need neither of these large fields.
+        document.spec.as_object_mut().and_then(|spec| spec.remove("openapi"));
+        if document.kind == ConfigSpec::KIND {
+            document.status = json!({"history": []});
+        }
         let placements = document.status["placement"].as_object().into_iter().flat_map(|map| map.values());
         let hosts =
             placements.filter_map(|placement| placement["host"].as_str().map(str::to_owned)).collect();

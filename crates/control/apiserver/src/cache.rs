@@ -7,9 +7,10 @@ use dujiang_api::backend::{BackendSpec, EXTERNAL_SYSTEMS};
 use dujiang_api::host::{Host, HostSpec};
 use dujiang_api::operation::{Operation, OperationSpec};
 use dujiang_api::platform::{Application, ApplicationSpec, DataCenter, DataCenterSpec};
+use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
 use dujiang_api::status::Restored;
 use dujiang_api::unit::{Unit, UnitSpec};
-use dujiang_api::{AppId, DcId, HostId, Kind, OperationId, Revision, UnitId};
+use dujiang_api::{AppId, DcId, HostId, Kind, Object, OperationId, Revision, UnitId};
 use dujiang_routing::table::BackendRoute;
 use dujiang_store::{Batch, Entry, Event, Listing, resources};
 use serde::Deserialize;
@@ -41,6 +42,10 @@ pub struct ResourceCache {
     pub applications: BTreeMap<AppId, Application>,
     /// Units.
     pub units: BTreeMap<UnitId, Unit>,
+    /// APIs, without their OpenAPI documents.
+    pub apis: BTreeMap<String, Object<ApiSpec>>,
+    /// Subscriptions.
+    pub(crate) subscriptions: BTreeMap<String, Object<SubscriptionSpec>>,
     /// External systems that are gateway backends.
     pub(crate) backends: BTreeMap<String, BackendRoute>,
     /// Unfinished operations.
@@ -94,6 +99,13 @@ impl ResourceCache {
             Some((REVOKED_HOSTS, name)) => drop(self.revoked_hosts.insert(name.parse()?)),
             Some((ApplicationSpec::PLURAL, name)) => replace(&mut self.applications, name.parse()?, entry)?,
             Some((UnitSpec::PLURAL, name)) => replace(&mut self.units, name.parse()?, entry)?,
+            Some((ApiSpec::PLURAL, name)) => {
+                replace(&mut self.apis, name.to_owned(), entry)?;
+                self.apis.entry(name.to_owned()).and_modify(|api| api.spec.openapi = None);
+            }
+            Some((SubscriptionSpec::PLURAL, name)) => {
+                replace(&mut self.subscriptions, name.to_owned(), entry)?;
+            }
             Some((EXTERNAL_SYSTEMS, name)) => {
                 self.backends.remove(name);
                 let system =
@@ -137,11 +149,7 @@ struct ExternalSystem {
     backend: Option<BackendSpec>,
 }
 
-fn replace<I: Ord, K: Kind>(
-    map: &mut BTreeMap<I, dujiang_api::Object<K>>,
-    id: I,
-    entry: Option<&Entry>,
-) -> Result {
+fn replace<I: Ord, K: Kind>(map: &mut BTreeMap<I, Object<K>>, id: I, entry: Option<&Entry>) -> Result {
     map.remove(&id);
     if let Some(entry) = entry {
         map.insert(id, resources::decode(entry)?);

@@ -21,7 +21,7 @@ use crate::authn::sessions;
 use crate::authz::AuthzRequest;
 use crate::body::{self, AuthorizationPending};
 use crate::caller::Caller;
-use crate::error::{ApiError, ApiResult, ProblemCode, chain, not_leader};
+use crate::error::{ApiError, ApiResult, ProblemCode, chain};
 use crate::router::{Endpoint, Endpoints, Mode, UPLOAD_SUFFIX};
 use crate::state::App;
 use crate::{operations, proxy};
@@ -29,7 +29,8 @@ use crate::{operations, proxy};
 /// How often an event stream checks that its session is still valid.
 const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
 /// Actions that followers serve for any method. Compaction must work while a full store prevents an election.
-const FOLLOWER_ACTIONS: [Action; 11] = [
+const FOLLOWER_ACTIONS: [Action; 12] = [
+    Action::ApplicationsRun,
     Action::AgentsReport,
     Action::GatewaysReport,
     Action::CertificatesIssue,
@@ -93,7 +94,7 @@ pub(crate) async fn filter(State(app): State<App>, request: Request, next: Next)
         // A client certificate cannot be forwarded, and a request is forwarded at most once.
         let is_upload = route.as_str().ends_with(UPLOAD_SUFFIX);
         if caller.has_certificate() || request.headers().contains_key(proxy::FROM) || is_upload {
-            return Err(not_leader());
+            return Err(proxy::redirect(&app));
         }
         return proxy::to_leader(&app, caller.from, request).await;
     }

@@ -8,6 +8,7 @@ use axum::extract::Request;
 use axum::http::{HeaderMap, HeaderName, Method};
 use axum::response::{IntoResponse, Response};
 use dujiang_api::host::{self, Host, HostSpec};
+use dujiang_api::protocol::LEADER_HINT;
 use dujiang_api::{Code, Problem};
 
 use crate::body;
@@ -31,11 +32,22 @@ const COLLECTOR_HEADERS: &[&str] = &["content-type", "accept-encoding"];
 const RESPONSE_HEADERS: &[&str] =
     &["content-type", "content-encoding", "cache-control", "etag", "retry-after", "idempotency-replayed"];
 
+/// In a replicated control plane each server is named after its data center.
+fn leader_url(app: &App) -> Option<String> {
+    let (cache, name) = (app.cache(), app.leader.name());
+    let leader = cache.control_hosts().find(|host| host.dc.as_str() == name)?;
+    Some(format!("https://{}", leader.control_address()))
+}
+
+/// The response to a request that cannot be forwarded. It names the leader if that is known.
+pub(crate) fn redirect(app: &App) -> ApiError {
+    let hint = |url| ApiError::retry_after(1, Code::NotLeader, format!("{LEADER_HINT}{url}"));
+    leader_url(app).map_or_else(not_leader, hint)
+}
+
 /// Forwards a request to the leader, which authenticates the session again.
 pub(crate) async fn to_leader(app: &App, from: IpAddr, request: Request) -> ApiResult<Response> {
-    // In a replicated control plane each server is named after its data center.
-    let (cache, name) = (app.cache(), app.leader.name());
-    let leader = cache.control_hosts().find(|host| host.dc.as_str() == name).ok_or_else(not_leader)?;
+    let leader = leader_url(app).ok_or_else(not_leader)?;
     let failed = |error: reqwest::Error| {
         tracing::warn!(error = chain(&error), "cannot forward a request to the leader");
         if error.is_connect() {
@@ -47,8 +59,7 @@ pub(crate) async fn to_leader(app: &App, from: IpAddr, request: Request) -> ApiR
         )
     };
     let (parts, body) = request.into_parts();
-    let request =
-        app.peers.request(parts.method, format!("https://{}{}", leader.control_address(), parts.uri));
+    let request = app.peers.request(parts.method, format!("{leader}{}", parts.uri));
     let request = request.headers(select(&parts.headers, LEADER_HEADERS)).header(FROM, from.to_string());
     let response = request.body(body::read(body).await?).send().await.map_err(failed)?;
     let (status, headers) = (response.status(), select(response.headers(), RESPONSE_HEADERS));
@@ -56,7 +67,7 @@ pub(crate) async fn to_leader(app: &App, from: IpAddr, request: Request) -> ApiR
 }
 
 /// Forwards a query to the first collector that can serve it. Every collector has all data.
-pub(crate) async fn to_collector(app: &App, request: Request) -> ApiResult<Response> {
+pub async fn to_collector(app: &App, request: Request) -> ApiResult<Response> {
     let (parts, body) = request.into_parts();
     let body = body::read(body).await?;
     let (cache, mut hosts) = (app.cache(), app.hosts_nearest_first());

@@ -5,7 +5,7 @@
 
 use async_trait::async_trait;
 use dujiang_api::host::HostSpec;
-use dujiang_api::{Code, Document, Kind as _};
+use dujiang_api::{Code, Document, HostId, Kind as _};
 use jiff::Timestamp;
 use serde_json::json;
 
@@ -38,6 +38,12 @@ impl AdmissionStep for HostRevocation {
         }
         Ok(())
     }
+}
+
+/// Reads the revoked hosts from the store, because an agent may learn of a removal before this server's cache does.
+pub(crate) async fn removed_hosts(app: &App) -> ApiResult<Vec<HostId>> {
+    let listing = app.store().list(&format!("{REVOKED_HOSTS}/")).await?;
+    Ok(listing.entries.iter().filter_map(|entry| entry.key.rsplit('/').next()?.parse().ok()).collect())
 }
 
 /// The first control host is installed without a token. A host that `dujiang up` simulates shares its certificates'

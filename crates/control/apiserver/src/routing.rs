@@ -1,12 +1,13 @@
 //! Derives the routing table from the cached resources.
 
-use std::collections::BTreeMap;
-
-use dujiang_api::HostId;
+use dujiang_api::bindings::DatabaseRoute;
 use dujiang_api::dns::{DnsEndpoint, DnsTable};
-use dujiang_api::host::Host;
-use dujiang_api::platform::ApplicationSpec;
-use dujiang_routing::table::ApplicationRoute;
+use dujiang_api::host::{Host, serving_addresses};
+use dujiang_api::platform::{ANY_HOST, Application};
+use dujiang_api::publication::SubscriptionSpec;
+use dujiang_api::unit::{Phase, Unit};
+use dujiang_api::{AppId, HostId};
+use dujiang_routing::table::{ApplicationRoute, Grant};
 use dujiang_routing::{Mode, RoutingTable, UnitRoute};
 
 use crate::cache::ResourceCache;
@@ -23,14 +24,16 @@ pub(crate) fn routing_table(cache: &ResourceCache) -> RoutingTable {
             home: status.host_in(&status.home).cloned().unwrap_or_else(|| HostId::from(&status.home)),
             mode: if status.phase.holds() { Mode::Hold } else { Mode::Forward },
             slots: unit.spec.slots.clone(),
+            database: database_route(cache, unit),
         }
     });
     let applications =
-        cache.applications.iter().map(|(name, it)| (name.clone(), application_route(cache, &it.spec)));
+        cache.applications.iter().map(|(name, it)| (name.clone(), application_route(cache, it)));
     RoutingTable {
         version: cache.revision,
         units: units.collect(),
         mesh: cache.hosts.iter().map(|(name, host)| (name.clone(), host.spec.mesh_address())).collect(),
+        data_centers: cache.hosts.iter().map(|(name, host)| (name.clone(), host.spec.dc.clone())).collect(),
         applications: applications.collect(),
         revoked: cache.revoked_hosts.clone(),
         backends: cache.backends.values().cloned().collect(),
@@ -38,13 +41,56 @@ pub(crate) fn routing_table(cache: &ResourceCache) -> RoutingTable {
     }
 }
 
-fn application_route(cache: &ResourceCache, spec: &ApplicationSpec) -> ApplicationRoute {
-    let mut instances = BTreeMap::new();
-    for (name, host) in cache.hosts.iter().filter(|(_, host)| spec.data_centers.contains(&host.spec.dc)) {
-        instances
-            .insert(name.clone(), (0..spec.instances).map(|n| host.spec.instance_address(spec, n)).collect());
+/// Sidecars keep the primary while gateways drain, because the requests in flight still need it.
+fn database_route(cache: &ResourceCache, unit: &Unit) -> Option<DatabaseRoute> {
+    let (status, has_sidecars) = (&unit.status, !cache.applications.get(&unit.spec.application)?.spec.sdk);
+    let placement = status.placement.get(&status.home)?;
+    let address = cache.hosts.get(&placement.host)?.spec.socket(placement.port);
+    let is_open = matches!(status.phase, Phase::Serving | Phase::Holding { .. });
+    (has_sidecars && is_open).then(|| DatabaseRoute { dc: status.home.clone(), address })
+}
+
+fn application_route(cache: &ResourceCache, application: &Application) -> ApplicationRoute {
+    let (name, spec) = (application.name(), &application.spec);
+    let hosts = cache.hosts.iter().filter(|(_, host)| spec.data_centers.contains(&host.spec.dc));
+    let apis = cache.apis.values().filter(|api| api.spec.application.as_str() == name);
+    ApplicationRoute {
+        routes: spec.routes.clone(),
+        instances: hosts.map(|(name, host)| (name.clone(), serving_addresses(application, host))).collect(),
+        hostnames: spec.hostnames.iter().filter(|name| *name != ANY_HOST).cloned().collect(),
+        api_hostnames: apis.filter_map(|api| api.spec.hostname.clone()).collect(),
+        is_private: !spec.shares_default_host(),
+        has_sidecars: !spec.sdk,
+        grants: grants(cache, application),
     }
-    ApplicationRoute { routes: spec.routes.clone(), instances }
+}
+
+/// The subscribers of the application's APIs, and the applications of its environment that declare it as a service.
+fn grants(cache: &ResourceCache, application: &Application) -> Vec<Grant> {
+    let (name, environment) = (application.name(), &application.spec.environment);
+    let subscribers = cache.subscriptions.values().filter_map(|subscription| {
+        let SubscriptionSpec { api, application, key_sha256, requests_per_second } = &subscription.spec;
+        let spec = &cache.apis.get(api).filter(|api| api.spec.application.as_str() == name)?.spec;
+        Some(Grant {
+            caller: application.as_ref().map_or(subscription.name(), AppId::as_str).to_owned(),
+            key_sha256: key_sha256.clone(),
+            api: api.clone(),
+            prefixes: spec.prefixes.clone(),
+            requests_per_second: Some(*requests_per_second),
+            sunset: spec.sunset.map(|at| at.strftime("%a, %d %b %Y %H:%M:%S GMT").to_string()),
+        })
+    });
+    let neighbors = cache.applications.values().filter(|other| {
+        environment.is_some()
+            && other.spec.environment == *environment
+            && other.spec.services.iter().any(|it| it.as_str() == name)
+    });
+    let everything = |other: &Application| Grant {
+        caller: other.name().to_owned(),
+        prefixes: vec!["/".to_owned()],
+        ..Grant::default()
+    };
+    subscribers.chain(neighbors.map(everything)).collect()
 }
 
 /// Builds the DNS table. Validation allows only one application to have DNS names.

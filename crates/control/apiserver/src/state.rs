@@ -318,6 +318,11 @@ impl ServerState {
         Arc::clone(lock(&self.units).entry(unit.clone()).or_insert_with(create))
     }
 
+    /// The version of the current routing table, which is at least as new as [`Self::cache`].
+    pub fn routing_version(&self) -> Revision {
+        self.table.borrow().version
+    }
+
     /// Queues units for the unit controller.
     pub(crate) fn mark_reported(&self, units: Vec<UnitId>) {
         lock(&self.reported).extend(units);

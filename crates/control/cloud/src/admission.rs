@@ -2,12 +2,13 @@
 
 use async_trait::async_trait;
 use dujiang_access::Action;
+use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::{Kind as _, Scope, tenancy};
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::{App, approval_required, authz};
-use dujiang_iaas::kinds::{FlowRuleSpec, ImageSpec, PoolSpec, PriceListSpec, TenantSpec};
+use dujiang_iaas::kinds::{FlowRuleSpec, ImageSpec, PoolSpec, PriceListSpec};
 use dujiang_iaas::{Inventory, admission};
 use dujiang_store::resources;
 use jiff::Timestamp;
@@ -25,7 +26,14 @@ impl AdmissionStep for CloudAdmission {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         let inventory = match request.kind.info.plural.as_str() {
             UnitSpec::PLURAL if request.old.is_none() => {
-                Inventory::of(&app.documents(&[TenantSpec::PLURAL, UnitSpec::PLURAL], None).await?)
+                let scopes =
+                    [&tenancy::SCOPE_KINDS[..], &[ApplicationSpec::PLURAL, UnitSpec::PLURAL]].concat();
+                Inventory::of(&app.documents(&scopes, None).await?)
+            }
+            ApplicationSpec::PLURAL
+                if request.new.as_ref().is_some_and(|new| new.spec["environment"].is_string()) =>
+            {
+                inventory(app).await?
             }
             PoolSpec::PLURAL | ImageSpec::PLURAL | PriceListSpec::PLURAL => inventory(app).await?,
             _ if request.kind.access.is_tenant_owned() => inventory(app).await?,

@@ -75,6 +75,8 @@ actions! {
     ReportsRead = "reports.read", Denied;
     /// Obtain read-only database credentials, or read loss manifests.
     DatabasesRead = "databases.read", Start;
+    /// Obtain the credentials of an application in dev/test, to run it locally.
+    ApplicationsRun = "applications.run", Start;
     /// Drain traffic from a data center, or restore it.
     DataCentersDrain = "datacenters.drain", Change;
     /// Cordon, uncordon or drain a host.

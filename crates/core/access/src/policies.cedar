@@ -147,6 +147,7 @@ permit (
         Action::"users.write",
         Action::"access-tokens.write",
         Action::"app-tokens.issue",
+        Action::"applications.run",
         Action::"machines.exec",
         Action::"workloads.restore",
         Action::"store.backup"
@@ -154,12 +155,12 @@ permit (
     resource
 );
 
-// Application teams manage workloads. Admission separately requires an operator certificate to change a
-// command.
+// Application teams manage workloads. Admission separately requires an operator certificate to change
+// one that runs as the platform's user.
 @id("applications")
 permit (
     principal in Role::"application-team",
-    action in [Action::"resources.write", Action::"resources.delete"],
+    action in [Action::"resources.write", Action::"resources.delete", Action::"applications.run"],
     resource
 )
 when { resource.class == "workload" };

@@ -80,6 +80,7 @@ error_codes! {
         RequestIncomplete = "request.incomplete", 408, "The request was incomplete and was not executed";
         RequestTooLarge = "request.too_large", 413, "The request is too large";
         RouteUnknown = "route.unknown", 404, "The path does not exist";
+        RouteTimeout = "route.timeout", 504, "The route's timeout has expired; the request may have been executed";
         MethodNotAllowed = "route.method_not_allowed", 405, "The method is not allowed";
         RoutingKeyMissing = "routing.key_missing", 400, "The request has no routing key";
         RoutingKeyInvalid = "routing.key_invalid", 422, "The routing key is not valid";
@@ -94,6 +95,8 @@ error_codes! {
         Forbidden = "identity.forbidden", 403, "Permission denied";
         TokenRequired = "token.required", 401, "An access token is required";
         TokenInvalid = "token.invalid", 401, "The access token is not valid";
+        ApiKeyInvalid = "api.key_invalid", 401, "A valid API key is required";
+        RateLimited = "api.rate_limited", 429, "The subscription's rate limit is exceeded; the request was not executed";
         SessionRequired = "session.required", 401, "Sign in first";
         /// Also returned for a disabled user.
         InvalidCredentials = "session.invalid_credentials", 401, "Invalid user name or password";

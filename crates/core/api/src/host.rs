@@ -11,7 +11,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::platform::{ApplicationSpec, GatewaySpec};
+use crate::platform::{Application, ApplicationSpec, GatewaySpec};
 use crate::{DcId, HostId, Resource};
 
 /// A host resource.
@@ -180,6 +180,22 @@ impl HostSpec {
     pub fn instance_address(&self, app: &ApplicationSpec, number: u16) -> SocketAddr {
         self.socket(app.port + number)
     }
+}
+
+/// The addresses of the instances to which a host's gateway sends an application's requests.
+pub fn serving_addresses(Application { spec, status, .. }: &Application, host: &Host) -> Vec<SocketAddr> {
+    let serving = status.instances_in(&host.spec.dc).serving;
+    if status.template(serving.revision).map_or(&spec.image, |template| &template.image).is_none() {
+        return serving
+            .numbers(spec.instances)
+            .map(|number| host.spec.instance_address(spec, number))
+            .collect();
+    }
+    let pods = status
+        .endpoints
+        .iter()
+        .filter(|it| it.host.as_str() == host.name() && it.revision == serving.revision);
+    pods.map(|pod| pod.address).collect()
 }
 
 /// The host that runs the telemetry collector of `dc`: its control host, or else its oldest host.

@@ -10,9 +10,11 @@ use crate::app_report::ReportsSpec;
 use crate::auth::AuthSpec;
 use crate::dns::DnsSpec;
 use crate::hooks::HooksSpec;
+use crate::instances::{ApplicationStatus, INSTANCES_MAX, InstanceTemplate};
 pub use crate::network::Network;
 use crate::telemetry::{Slo, TelemetrySpec};
-use crate::{DcId, RegionId, Resource};
+use crate::workload::{AutoscaleSpec, CacheSpec, JobSpec};
+use crate::{AppId, DcId, RegionId, Resource};
 
 /// Disk quota of the control store. Beyond it etcd accepts only deletions.
 pub const STORE_BYTES_MAX: u64 = 512 << 20;
@@ -55,6 +57,19 @@ pub struct DataCenterSpec {
     /// External destinations of its metrics, logs, traces and alerts.
     #[serde(default)]
     pub telemetry: TelemetrySpec,
+    /// The cluster that runs the applications that have an image.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub kubernetes: Option<KubernetesSpec>,
+}
+
+/// A data center's Kubernetes cluster. Its Pods and the data center's hosts must reach each other.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct KubernetesSpec {
+    /// Path of a kubeconfig file on every host of the data center.
+    pub kubeconfig: String,
+    /// An image with `dujiang` in its `PATH`.
+    pub sidecar_image: String,
 }
 
 /// Settings of the gateway on each host of a data center.
@@ -74,8 +89,11 @@ pub struct GatewaySpec {
     pub certificates: Vec<String>,
 }
 
+/// The entry of `hostnames` that stands for all hostnames without an owner.
+pub const ANY_HOST: &str = "*";
+
 /// An application resource.
-pub type Application = Resource<ApplicationSpec, Empty>;
+pub type Application = Resource<ApplicationSpec, ApplicationStatus>;
 
 /// A service that the platform runs and routes requests to.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -83,17 +101,56 @@ pub type Application = Resource<ApplicationSpec, Empty>;
 pub struct ApplicationSpec {
     /// Executable to run. A bare name is looked up in the directory of `dujiang`, then in `PATH`.
     pub command: String,
-    /// Arguments after the platform's own (`--listen`, `--units`).
+    /// The container image in which the command runs on Kubernetes. Without one, it runs as a process on the hosts.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub image: Option<String>,
+    /// The environment that determines its zone, quota and payer. Cannot change. Without one it is in the internal zone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub environment: Option<String>,
+    /// Whether it is built on the Rust SDK. It then runs without a sidecar, as the platform's user. Cannot change.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub sdk: bool,
+    /// Arguments, in which `$(PORT)` is replaced. With the SDK, they follow the platform's own.
     #[serde(default)]
     pub args: Vec<String>,
     /// Extra environment. Secrets do not belong here.
     #[serde(default)]
     pub env: BTreeMap<String, String>,
+    /// Small text files for the working directory, by relative path. Not with the SDK.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub files: BTreeMap<String, String>,
+    /// Path of the readiness probe; without one, accepting connections suffices. Not with the SDK.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub probe: Option<String>,
+    /// Memory limit per instance in MiB: of the container, or of each process's data segment (`RLIMIT_DATA`).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub memory_mib: Option<u32>,
+    /// CPU limit per instance, in thousandths of a core. Only Kubernetes enforces it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpu_millis: Option<u32>,
+    /// The applications that it calls, each at `SERVICE_NAME_URL`. Not with the SDK.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub services: Vec<AppId>,
+    /// Creates a unit with the application's name and a replica in each of its data centers, unless it has one.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub database: bool,
+    /// A cache at `REDIS_URL`. Not with the SDK.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cache: Option<CacheSpec>,
+    /// Scheduled jobs. Not with the SDK.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub jobs: Vec<JobSpec>,
+    /// Autoscaling. Not with the SDK.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub autoscale: Option<AutoscaleSpec>,
+    /// The hostnames that it owns. `*` shares all unowned ones by path prefix, as applications on the SDK do.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub hostnames: Vec<String>,
     /// Data centers it runs in.
     pub data_centers: BTreeSet<DcId>,
     /// Instances per host.
     pub instances: u16,
-    /// Port of the first instance; the n-th listens on `port + n`.
+    /// Port of the first instance; instance n listens on `port + n`. Updates use the ports from `port + 32`, and a cache `port + 64`.
     pub port: u16,
     /// Routing rules; the first match wins.
     pub routes: Vec<RouteRule>,
@@ -115,9 +172,37 @@ pub struct ApplicationSpec {
 }
 
 impl ApplicationSpec {
-    /// The ports of its instances on each host.
+    /// Whether it runs in `dc` with sidecars, which connect to primaries on any host.
+    pub fn has_sidecars_in(&self, dc: &DcId) -> bool {
+        !self.sdk && self.data_centers.contains(dc)
+    }
+
+    /// What its instances run.
+    pub fn template(&self) -> InstanceTemplate {
+        let Self { command, image, args, env, files, probe, memory_mib, cpu_millis, services, .. } =
+            self.clone();
+        InstanceTemplate { command, image, args, env, files, probe, memory_mib, cpu_millis, services }
+    }
+
+    /// Whether it serves requests for hostnames that no application owns.
+    pub fn shares_default_host(&self) -> bool {
+        self.sdk || self.hostnames.iter().any(|name| name == ANY_HOST)
+    }
+
+    /// The hostnames that it owns, including those of its DNS zone.
+    pub fn dns_names(&self) -> Vec<String> {
+        let declared = self.hostnames.iter().filter(|name| *name != ANY_HOST).cloned();
+        self.dns.iter().flat_map(DnsSpec::host_names).chain(declared).collect()
+    }
+
+    /// The port of its cache on each host.
+    pub fn cache_port(&self) -> u16 {
+        self.port.saturating_add(2 * INSTANCES_MAX)
+    }
+
+    /// The ports that are reserved for it on each host.
     pub(crate) fn ports(&self) -> std::ops::Range<u16> {
-        self.port..self.port.saturating_add(self.instances)
+        self.port..self.cache_port().saturating_add(1)
     }
 
     pub(crate) fn dns_port(&self) -> Option<u16> {
@@ -132,11 +217,30 @@ pub struct RouteRule {
     /// Path prefix, such as `/v1/orders/`.
     pub prefix: String,
     /// Source of the routing key.
+    #[serde(default)]
     pub key: KeySource,
+    /// Overrides of the gateway's limits.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub limits: Option<RouteLimits>,
+}
+
+/// The limits of one route. An omitted one has the gateway's default.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct RouteLimits {
+    /// Seconds until the response begins; 15 by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub timeout_s: Option<u32>,
+    /// Seconds without data in a response; 20 by default, and 300 for event streams, WebSocket and gRPC.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub idle_timeout_s: Option<u32>,
+    /// Size of a request body in bytes; 8 MiB by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub body_bytes: Option<u64>,
 }
 
 /// Location and format of a routing key in a request.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "in", rename_all = "lowercase")]
 #[serde(deny_unknown_fields)]
 pub enum KeySource {
@@ -152,7 +256,8 @@ pub enum KeySource {
         /// Form of the key.
         form: KeyForm,
     },
-    /// No key: any healthy local instance serves the request.
+    /// No key: the nearest healthy instance serves the request, or, with a sidecar and one unit, that unit's home.
+    #[default]
     None,
 }
 

@@ -11,7 +11,7 @@ use crate::host::HostSpec;
 use crate::readiness::{PreflightCheck, PreflightStatus};
 use crate::report::{GatewayReport, InstanceReport, ReplicaReport};
 use crate::rpo::{HostStats, ReplicaStats};
-use crate::{DcId, Epoch, Revision, UnitId};
+use crate::{AppId, DcId, Epoch, Revision, UnitId};
 
 /// Header carrying the unit a request was routed to.
 pub const HEADER_UNIT: &str = "dujiang-unit";
@@ -19,10 +19,21 @@ pub const HEADER_UNIT: &str = "dujiang-unit";
 pub const HEADER_EPOCH: &str = "dujiang-epoch";
 /// Header a gateway adds when it forwards to another data center's gateway, which then never forwards again.
 pub const HEADER_HOP: &str = "dujiang-hop";
+/// Header with the application for which a request is meant.
+pub const HEADER_SERVICE: &str = "dujiang-service";
+/// Header with the authenticated caller: an application, or the subscription of an API key.
+pub const HEADER_CALLER: &str = "dujiang-caller";
+/// Header with an API key. Gateways check and remove it.
+pub const HEADER_API_KEY: &str = "x-api-key";
+/// The `Upgrade` protocol with which a gateway requests a tunnel to an instance's port, for gRPC.
+pub const UPGRADE_TUNNEL: &str = "dujiang-tunnel";
 /// Header that makes a write safe to retry.
 pub const HEADER_IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// Response header that marks the replay of an earlier response with the same idempotency key.
 pub const HEADER_IDEMPOTENCY_REPLAYED: &str = "idempotency-replayed";
+
+/// Precedes the leader's URL at the end of the detail of a follower's `not_leader` response.
+pub const LEADER_HINT: &str = "retry on the leader, ";
 
 /// Response header with the comma-separated ID prefixes ([`crate::loss::ID_PREFIX`] characters each) of the
 /// writes in a batch request. Gateways journal and remove it.
@@ -177,6 +188,9 @@ pub struct JoinReply {
 pub struct HostKeys {
     /// Database passwords by unit and role, for the units with a replica on the host.
     pub passwords: BTreeMap<UnitId, BTreeMap<String, Secret>>,
+    /// The keys of the applications in the host's data center, in hexadecimal.
+    #[serde(default)]
+    pub application_keys: BTreeMap<AppId, Secret>,
     /// The key that signs messages between units, in hexadecimal.
     pub message_key: Secret,
 }
@@ -184,6 +198,7 @@ pub struct HostKeys {
 /// Secret text. Debug output does not show it.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(transparent)]
+#[schema(as = SecretText)]
 pub struct Secret(pub String);
 
 impl std::fmt::Debug for Secret {
@@ -199,4 +214,7 @@ pub struct Certificate {
     pub certificate: String,
     /// The PEM certificate of the CA, for verifying peers.
     pub ca_certificate: String,
+    /// For a database, the PEM list of the certificates of removed hosts.
+    #[serde(default, skip_serializing_if = "String::is_empty")]
+    pub revocation_list: String,
 }

@@ -149,6 +149,15 @@ pub struct InstanceReport {
     pub starts: u32,
     /// What it is doing or why it is not ready.
     pub note: String,
+    /// The application's revision that it runs; 0 for other processes.
+    #[serde(default)]
+    pub revision: u64,
+    /// Why it last exited or could not start. Cleared when it is ready.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
+    /// The last log lines of an application's instance that is not ready.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub log_tail: Option<String>,
 }
 
 /// One gateway's view of the routing table.

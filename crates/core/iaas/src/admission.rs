@@ -3,13 +3,13 @@
 //! The API server calls [`admit`] and [`admit_deletion`] under its write lock, so two requests cannot both take the last
 //! unit of a quota, an address or a host.
 
+use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
 use dujiang_api::validation::join;
 use dujiang_api::{Code, ConditionStatus, Document, FieldError, Kind, Object, Problem, Resource, tenancy};
 use jiff::{SignedDuration, Timestamp};
 
 use crate::allocation::{Allocation, Quota};
-use crate::flow;
 use crate::inventory::{Inventory, within};
 use crate::kinds::{
     EnvironmentSpec, ExternalSystemSpec, FINALIZER, FlowRuleSpec, ImageSpec, MachineSpec, NetworkSpec,
@@ -17,6 +17,7 @@ use crate::kinds::{
     VolumeSpec, network_of, set_ready,
 };
 use crate::placement::{self, Needs};
+use crate::{applications, flow};
 
 /// The maximum number of projects, of environments, and of resources in them, per tenant.
 const PER_TENANT_MAX: usize = 5_000;
@@ -67,7 +68,18 @@ pub fn admit(
     let document = plan.add(new.clone(), old)?;
     // A unit counts toward the quota of every tenant that shares its application.
     let scopes: Vec<&str> = match &*new.kind {
-        UnitSpec::KIND => inventory.tenants.keys().map(String::as_str).collect(),
+        UnitSpec::KIND => {
+            let application =
+                new.spec["application"].as_str().and_then(|name| inventory.applications.get(name));
+            let own = application
+                .and_then(|it| it.spec.environment.as_deref())
+                .into_iter()
+                .flat_map(tenancy::scopes);
+            inventory.tenants.keys().map(String::as_str).chain(own).collect()
+        }
+        ApplicationSpec::KIND => {
+            new.spec["environment"].as_str().into_iter().flat_map(tenancy::scopes).collect()
+        }
         _ => tenancy::scopes(new.name()).collect(),
     };
     for scope in scopes {
@@ -97,6 +109,9 @@ pub fn admit_deletion(
             let live = within(&inventory.machines, tenancy::tenant(name))
                 .filter(|it| inventory.is_live(&it.metadata));
             live.filter(|machine| network_of(machine) == name).map(Resource::name).collect()
+        }
+        EnvironmentSpec::KIND if inventory.applications_in(name).next().is_some() => {
+            inventory.applications_in(name).map(Resource::name).collect()
         }
         EnvironmentSpec::KIND if approval => inventory
             .contents(name)
@@ -230,6 +245,7 @@ type Rule<'a, K> = fn(&mut Plan<'a>, &mut Object<K>, Option<&Object<K>>) -> Resu
 impl<'a> Plan<'a> {
     fn add(&mut self, mut new: Document, old: Option<&Document>) -> Result<Document, Problem> {
         self.set_metadata(&mut new, old)?;
+        applications::admit(&self.inventory, &mut new)?;
         if old.is_none_or(|old| old.spec != new.spec) {
             new = match &*new.kind {
                 MachineSpec::KIND => self.apply(&new, old, Self::machine)?,

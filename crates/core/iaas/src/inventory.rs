@@ -3,9 +3,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use dujiang_api::host::HostSpec;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{Document, Kind, Object, ObjectMeta, tenancy};
+use dujiang_api::{DcId, Document, Kind, Object, ObjectMeta, tenancy};
 use jiff::{SignedDuration, Timestamp};
 
 use crate::allocation::{Allocation, Quota};
@@ -68,6 +69,7 @@ inventory! {
     flow_rules: FlowRuleSpec,
     applications: ApplicationSpec,
     units: UnitSpec,
+    hosts: HostSpec,
 }
 
 /// The resources of a table that lie within a scope.
@@ -149,19 +151,63 @@ impl Inventory {
         all
     }
 
+    /// The applications whose environment is or lies within a scope.
+    pub fn applications_in<'a>(
+        &'a self,
+        scope: &'a str,
+    ) -> impl Iterator<Item = &'a Object<ApplicationSpec>> {
+        let is_inside = |environment: &String| tenancy::is_within(environment, scope);
+        self.applications
+            .values()
+            .map(AsRef::as_ref)
+            .filter(move |it| it.spec.environment.as_ref().is_some_and(is_inside))
+    }
+
+    /// The hosts on which an application runs, counting at least one per data center.
+    pub fn host_count(&self, application: &ApplicationSpec) -> u64 {
+        let hosts_in =
+            |dc: &DcId| self.hosts.values().filter(|host| host.spec.dc == *dc).count().max(1) as u64;
+        application.data_centers.iter().map(hosts_in).sum()
+    }
+
+    /// The zone of an application. One without an environment is in the internal zone.
+    pub fn application_zone(&self, application: &ApplicationSpec) -> &str {
+        let environment = application.environment.as_ref().and_then(|name| self.environments.get(name));
+        environment.map_or("internal", |environment| &environment.spec.zone)
+    }
+
     /// What counts toward a scope's quota. Deleted resources count until they are purged, because they can be restored.
     pub fn used(&self, scope: &str) -> Allocation {
         let shares = self.tenants.get(scope).map(|tenant| &tenant.spec.shares);
-        let is_shared = |application: &str| shares.is_some_and(|shares| shares.contains_key(application));
+        let is_shared = |application: &str| {
+            shares.is_some_and(|shares| shares.contains_key(application))
+                || self.applications_in(scope).any(|it| it.name() == application)
+        };
+        let (mut cpu_millis, mut memory_mib) = (0_u64, 0);
+        for spec in self.applications_in(scope).map(|it| &it.spec) {
+            let (hosts, instances) = (self.host_count(spec), u64::from(spec.instances));
+            cpu_millis += hosts * instances * u64::from(spec.cpu_millis.unwrap_or_default());
+            let cache = spec.cache.map_or(0_u64, |cache| u64::from(cache.memory_mib));
+            memory_mib += hosts * (instances * u64::from(spec.memory_mib.unwrap_or_default()) + cache);
+        }
         let databases =
             self.units.values().filter(|unit| is_shared(unit.spec.application.as_str())).count() as u64;
+        let has_unit = |name: &str| self.units.values().any(|unit| unit.spec.application.as_str() == name);
+        let databases = databases
+            + self.applications_in(scope).filter(|it| it.spec.database && !has_unit(it.name())).count()
+                as u64;
         let machines = within(&self.machines, scope).map(|it| it.status.requested);
         let volumes = within(&self.volumes, scope).map(|it| it.status.requested);
         let snapshots = within(&self.snapshots, scope).map(|it| it.status.requested);
         machines
             .chain(volumes)
             .chain(snapshots)
-            .chain([Allocation { databases, ..Allocation::default() }])
+            .chain([Allocation {
+                cpu: cpu_millis.div_ceil(1_000),
+                memory_mib,
+                databases,
+                ..Allocation::default()
+            }])
             .sum()
     }
 

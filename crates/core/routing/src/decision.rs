@@ -3,18 +3,21 @@
 //! A lookup costs a few prefix comparisons, one hash and one array access.
 
 use std::borrow::Cow;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use dujiang_api::bindings::{DatabaseRoute, UnitAssignment, UnitAssignments};
 use dujiang_api::ids::SLOT_COUNT;
-use dujiang_api::platform::{KeySource, RouteRule};
+use dujiang_api::platform::{KeySource, RouteLimits, RouteRule};
 use dujiang_api::{AppId, Code, Epoch, HostId, Revision, Slot, UnitId};
 
-use crate::table::BackendRoute;
+use crate::table::{ApplicationRoute, BackendRoute, Grant};
 use crate::{Mode, RoutingTable, slot_of_key};
 
 /// Sentinel for a slot without an owner. There are fewer slots, and thus units, than this.
 const UNOWNED: u16 = u16::MAX;
+/// Gateways to try, within the data center and outside it, when no local instance is ready.
+const FALLBACKS_MAX: usize = 2;
 
 /// A routing table compiled for one host.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -29,6 +32,8 @@ pub struct CompiledTable {
     pub backends: Vec<BackendRoute>,
     /// Removed hosts.
     pub revoked: BTreeSet<HostId>,
+    /// The index of each hostname's application, and whether the hostname requires an API key.
+    hostnames: BTreeMap<String, (usize, bool)>,
 }
 
 /// A unit's route from one host.
@@ -42,6 +47,8 @@ pub struct CompiledUnit {
     pub application: usize,
     /// Where its requests go.
     pub destination: Destination,
+    is_local: bool,
+    database: Option<DatabaseRoute>,
 }
 
 /// Where a unit's requests go.
@@ -67,9 +74,52 @@ pub struct CompiledApplication {
     pub id: AppId,
     /// Its instances on this host.
     pub instances: Vec<SocketAddr>,
+    /// Mesh addresses of other hosts with instances, those of the same data center first.
+    pub fallbacks: Vec<SocketAddr>,
+    /// Who may call it.
+    pub grants: Vec<Grant>,
+    /// Whether it runs behind sidecars.
+    pub has_sidecars: bool,
+    is_private: bool,
     routes: Vec<RouteRule>,
     /// Index into [`CompiledTable::units`] by slot.
     slots: Box<[u16]>,
+    /// The unit that gets the requests without a routing key.
+    only_unit: Option<usize>,
+}
+
+impl CompiledApplication {
+    fn new(table: &RoutingTable, host: &HostId, id: &AppId, route: &ApplicationRoute) -> Self {
+        let others = |is_near: bool| {
+            // Starting after this host spreads the load.
+            let hosts = route.instances.range(host.clone()..).chain(route.instances.range(..host.clone()));
+            let hosts = hosts.filter(move |(other, instances)| {
+                let is_same_dc = table.data_centers.get(*other) == table.data_centers.get(host);
+                *other != host && !instances.is_empty() && is_same_dc == is_near
+            });
+            hosts.filter_map(|(other, _)| table.mesh.get(other).copied()).take(FALLBACKS_MAX)
+        };
+        Self {
+            id: id.clone(),
+            instances: route.instances.get(host).cloned().unwrap_or_default(),
+            fallbacks: others(true).chain(others(false)).collect(),
+            grants: route.grants.clone(),
+            has_sidecars: route.has_sidecars,
+            is_private: route.is_private,
+            routes: route.routes.clone(),
+            slots: vec![UNOWNED; usize::from(SLOT_COUNT)].into_boxed_slice(),
+            only_unit: None,
+        }
+    }
+
+    fn rule(&self, path: &str) -> Option<&RouteRule> {
+        self.routes.iter().find(|rule| path.starts_with(&rule.prefix))
+    }
+
+    /// The limits of the route that serves a path.
+    pub fn limits(&self, path: &str) -> RouteLimits {
+        self.rule(path).and_then(|rule| rule.limits).unwrap_or_default()
+    }
 }
 
 /// The result of routing a request.
@@ -110,12 +160,7 @@ impl CompiledTable {
         let mut applications: Vec<_> = table
             .applications
             .iter()
-            .map(|(id, route)| CompiledApplication {
-                id: id.clone(),
-                instances: route.instances.get(host).cloned().unwrap_or_default(),
-                routes: route.routes.clone(),
-                slots: vec![UNOWNED; usize::from(SLOT_COUNT)].into_boxed_slice(),
-            })
+            .map(|(id, route)| CompiledApplication::new(table, host, id, route))
             .collect();
         for route in &table.units {
             let Some(application) = applications.iter().position(|app| app.id == route.application) else {
@@ -146,22 +191,57 @@ impl CompiledTable {
                 epoch: route.epoch,
                 application,
                 destination,
+                is_local: route.home == *host,
+                database: route.database.clone(),
             });
         }
-        Self {
-            version: table.version,
-            units,
-            applications,
-            backends: table.backends.clone(),
-            revoked: table.revoked.clone(),
+        let mut hostnames = BTreeMap::new();
+        for (index, (application, route)) in
+            applications.iter_mut().zip(table.applications.values()).enumerate()
+        {
+            let mut own = units.iter().enumerate().filter(|(_, unit)| unit.application == index);
+            application.only_unit =
+                own.next().filter(|_| route.has_sidecars && own.next().is_none()).map(|(unit, _)| unit);
+            hostnames.extend(route.hostnames.iter().map(|name| (name.clone(), (index, false))));
+            hostnames.extend(route.api_hostnames.iter().map(|name| (name.clone(), (index, true))));
         }
+        let (backends, revoked) = (table.backends.clone(), table.revoked.clone());
+        Self { version: table.version, units, applications, backends, revoked, hostnames }
+    }
+
+    /// The index of the application with this name.
+    pub fn application(&self, name: &str) -> Option<usize> {
+        self.applications.binary_search_by(|application| application.id.as_str().cmp(name)).ok()
+    }
+
+    /// The index of the application that owns the value of a `Host` header, and whether it requires an API key there.
+    pub fn owner(&self, host: &str) -> Option<(usize, bool)> {
+        let name = host.split(':').next().unwrap_or_default().trim_end_matches('.');
+        if name.bytes().any(|byte| byte.is_ascii_uppercase()) {
+            return self.hostnames.get(&name.to_ascii_lowercase()).copied();
+        }
+        self.hostnames.get(name).copied()
+    }
+
+    /// The units of an application, for its sidecars.
+    pub fn assignments(&self, name: &str) -> UnitAssignments {
+        let application = self.application(name);
+        let units = self.units.iter().filter(|unit| Some(unit.application) == application).map(|it| {
+            (
+                it.unit.clone(),
+                UnitAssignment { epoch: it.epoch, is_local: it.is_local, database: it.database.clone() },
+            )
+        });
+        UnitAssignments { version: self.version, units: units.collect() }
     }
 
     /// Routes a request by its path, which may include a query, and its headers.
     ///
-    /// Within an application the first matching rule wins; between applications, the longest prefix.
+    /// `owner` is the application that the hostname or the service name selects. Without one, the application with the
+    /// longest matching prefix serves it. Within an application the first matching rule wins.
     pub fn target<'h>(
         &self,
+        owner: Option<usize>,
         path: &str,
         header: impl FnOnce(&str) -> HeaderText<'h>,
     ) -> Result<Target, Rejection> {
@@ -172,16 +252,24 @@ impl CompiledTable {
                 detail: "The path contains a \".\" or \"..\" segment. Normalize it.",
             });
         }
-        let rule = self.rule(path);
-        if let Some(backend) = self.backend(path, rule.map_or(0, |(_, rule)| rule.prefix.len())) {
+        let rule = self.rule(owner, path);
+        // A backend overrides only a catch-all rule, so that it cannot take an application's requests.
+        if owner.is_none_or(|owner| !self.applications[owner].is_private)
+            && rule.is_none_or(|(_, rule)| rule.prefix == "/")
+            && let Some(backend) = self.backend(path)
+        {
             return Ok(Target::Backend(backend));
         }
         let (application, rule) = rule.ok_or(Rejection {
             code: Code::RouteUnknown,
-            detail: "No application of this platform serves this path.",
+            detail: "No application of this platform serves this hostname and path.",
         })?;
         let (form, key) = match &rule.key {
-            KeySource::None => return Ok(Target::Application(application)),
+            KeySource::None => {
+                return Ok(self.applications[application]
+                    .only_unit
+                    .map_or(Target::Application(application), Target::Unit));
+            }
             KeySource::Segment { form } => (*form, segment_key(&path[rule.prefix.len()..])?),
             KeySource::Header { name, form } => (*form, header_key(header(name))?),
         };
@@ -190,23 +278,28 @@ impl CompiledTable {
         self.unit_of(application, slot).map(Target::Unit)
     }
 
-    /// Of each application's first matching rule, returns the one with the longest prefix.
-    fn rule(&self, path: &str) -> Option<(usize, &RouteRule)> {
-        let mut best: Option<(usize, &RouteRule)> = None;
-        for (index, application) in self.applications.iter().enumerate() {
-            let Some(rule) = application.routes.iter().find(|rule| path.starts_with(&rule.prefix)) else {
-                continue;
-            };
-            if best.is_none_or(|(_, other)| rule.prefix.len() > other.prefix.len()) {
-                best = Some((index, rule));
-            }
+    /// The index of the application that serves a target.
+    pub fn application_of(&self, target: Target) -> Option<usize> {
+        match target {
+            Target::Unit(unit) => Some(self.units[unit].application),
+            Target::Application(application) => Some(application),
+            Target::Backend(_) => None,
         }
-        best
     }
 
-    /// The backend with the longest matching prefix, if that has more than `length` bytes.
-    fn backend(&self, path: &str, mut length: usize) -> Option<usize> {
-        let mut best = None;
+    /// The owner's first matching rule; without an owner, the longest among those of the public applications.
+    fn rule(&self, owner: Option<usize>, path: &str) -> Option<(usize, &RouteRule)> {
+        if let Some(owner) = owner {
+            return Some((owner, self.applications[owner].rule(path)?));
+        }
+        let public = self.applications.iter().enumerate().filter(|(_, application)| !application.is_private);
+        let rules = public.filter_map(|(index, application)| Some((index, application.rule(path)?)));
+        rules.rev().max_by_key(|(_, rule)| rule.prefix.len())
+    }
+
+    /// The backend with the longest matching prefix.
+    fn backend(&self, path: &str) -> Option<usize> {
+        let (mut best, mut length) = (None, 0);
         for (index, backend) in self.backends.iter().enumerate() {
             for prefix in &backend.prefixes {
                 if prefix.len() > length && path.starts_with(prefix) {

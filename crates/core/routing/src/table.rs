@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
+use dujiang_api::bindings::DatabaseRoute;
 use dujiang_api::dns::DnsTable;
 use dujiang_api::platform::RouteRule;
-use dujiang_api::{AppId, Epoch, HostId, Revision, Slot, SlotRange, UnitId};
+use dujiang_api::{AppId, DcId, Epoch, HostId, Revision, Slot, SlotRange, UnitId};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -19,6 +20,9 @@ pub struct RoutingTable {
     /// Mesh address of each host's gateway.
     #[schema(value_type = BTreeMap<String, String>)]
     pub mesh: BTreeMap<HostId, SocketAddr>,
+    /// The data center of each host.
+    #[serde(default)]
+    pub data_centers: BTreeMap<HostId, DcId>,
     /// Applications.
     pub applications: BTreeMap<AppId, ApplicationRoute>,
     /// Removed hosts, whose gateways and applications are rejected.
@@ -47,6 +51,9 @@ pub struct UnitRoute {
     pub mode: Mode,
     /// Slots it owns.
     pub slots: Vec<SlotRange>,
+    /// The primary, while sidecars may use it. Absent for an application on the SDK.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub database: Option<DatabaseRoute>,
 }
 
 /// What to do with a unit's requests.
@@ -60,13 +67,41 @@ pub enum Mode {
 }
 
 /// How to route to one application.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
 pub struct ApplicationRoute {
     /// Routing rules; the first match wins.
     pub routes: Vec<RouteRule>,
     /// Its instances by host.
     #[schema(value_type = BTreeMap<String, Vec<String>>)]
     pub instances: BTreeMap<HostId, Vec<SocketAddr>>,
+    /// The hostnames under which it is served to anyone.
+    pub hostnames: Vec<String>,
+    /// The hostnames under which it is served to the holders of API keys.
+    pub api_hostnames: Vec<String>,
+    /// Whether it is excluded from requests for hostnames that no application owns.
+    pub is_private: bool,
+    /// Whether it runs behind sidecars, and not on the SDK.
+    pub has_sidecars: bool,
+    /// Who may call it.
+    pub grants: Vec<Grant>,
+}
+
+/// The permission of one caller to send requests to an application.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Grant {
+    /// The calling application, or the subscription of an API key.
+    pub caller: String,
+    /// The SHA-256 of the API key in hexadecimal; `None` for an application.
+    pub key_sha256: Option<String>,
+    /// The API; empty for a call within an environment.
+    pub api: String,
+    /// The permitted path prefixes.
+    pub prefixes: Vec<String>,
+    /// The rate limit at each gateway.
+    pub requests_per_second: Option<u32>,
+    /// The value of the `Sunset` header, if the API is deprecated.
+    pub sunset: Option<String>,
 }
 
 /// How to route to one external system.
@@ -93,9 +128,17 @@ pub struct RoutingPatch {
 impl RoutingTable {
     /// The patch that turns this table into `next`; `None` unless only the routes of units differ.
     pub fn diff(&self, next: &Self) -> Option<RoutingPatch> {
-        let Self { version, units, mesh, applications, revoked, backends, dns } = next;
-        let has_same_shape = (units.len(), mesh, applications, revoked, backends, dns)
-            == (self.units.len(), &self.mesh, &self.applications, &self.revoked, &self.backends, &self.dns);
+        let Self { version, units, mesh, data_centers, applications, revoked, backends, dns } = next;
+        let has_same_shape = (units.len(), mesh, data_centers, applications, revoked, backends, dns)
+            == (
+                self.units.len(),
+                &self.mesh,
+                &self.data_centers,
+                &self.applications,
+                &self.revoked,
+                &self.backends,
+                &self.dns,
+            );
         let changed = units.iter().enumerate().filter(|(index, unit)| self.units.get(*index) != Some(unit));
         let units = changed.map(|(index, unit)| (index, unit.clone()));
         has_same_shape.then(|| RoutingPatch { base: self.version, version: *version, units: units.collect() })

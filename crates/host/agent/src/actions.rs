@@ -10,6 +10,8 @@ use tokio::time::{Instant, sleep};
 /// Time for a fast shutdown during a move. Shorter than the controller's seal deadline, so that a failure is
 /// reported before it.
 const SEAL_TIMEOUT: Duration = Duration::from_secs(3);
+/// Time for transactions through sidecars to finish before a seal.
+const SIDECAR_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for a standby to replay its local WAL before a follow attempt fails.
 const POSITION_TIMEOUT: Duration = Duration::from_secs(5);
 const POSITION_POLL: Duration = Duration::from_millis(20);
@@ -109,7 +111,10 @@ pub(crate) async fn execute(
             return Ok(if confirmed { ActionOutcome::Done } else { ActionOutcome::Unconfirmed });
         }
         Action::Open => replica.open_admission().await?,
-        Action::Seal => replica.stop_gracefully(SEAL_TIMEOUT).await?,
+        Action::Seal => {
+            replica.wait_for_sidecars(SIDECAR_DRAIN_TIMEOUT).await;
+            replica.stop_gracefully(SEAL_TIMEOUT).await?;
+        }
         Action::StopNow => replica.stop_now().await?,
     }
     Ok(ActionOutcome::Done)

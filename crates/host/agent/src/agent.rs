@@ -9,6 +9,7 @@ use std::time::Duration;
 use dujiang_api::UnitId;
 use dujiang_api::host::HostSpec;
 use dujiang_api::unit::Unit;
+use dujiang_client::{Client, Method};
 use dujiang_pki::{AllowedPeers, Keyring, Role};
 use dujiang_postgres::{Installation, ListenMode, Settings, Tuning};
 use dujiang_service::lock;
@@ -16,7 +17,7 @@ use dujiang_unit::Timing;
 use dujiang_unit::restart::RestartState;
 use tokio::sync::{Notify, watch};
 use tokio::task::{JoinHandle, JoinSet};
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 use crate::cache::{self, ResourceCache};
 use crate::error::AgentError;
@@ -31,6 +32,8 @@ use crate::{cache_file, faults, jwks, server};
 
 /// Time for all replicas to stop when the host shuts down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
+/// How often the agent checks that its host has not been removed.
+const REVOCATION_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Runs the agent until `shutdown` or the removal of its host, then gracefully stops all processes of the host.
 ///
@@ -70,6 +73,7 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
     let context =
         TaskContext { timing: Timing::default(), resources: resources.clone(), report_now, stopping };
     let (instances, tasks) = (Instances::new(options, probe_client, keys), BTreeMap::new());
+    let control = shared.control.clone();
     let mut agent = Agent {
         shared,
         resources,
@@ -83,6 +87,7 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
     };
     tokio::select! {
         () = agent.run() => {}
+        () = revoked(&control) => {}
         () = shutdown => {}
     }
     agent.shut_down(&stop).await;
@@ -93,6 +98,17 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
         member.stop().await;
     }
     Ok(())
+}
+
+/// Returns when the control plane rejects this host. An agent that was down or partitioned never sees its deletion.
+async fn revoked(control: &Client) {
+    loop {
+        let response = control.request(Method::GET, "/healthz").timeout(REVOCATION_INTERVAL).send().await;
+        if let Some(error) = response.err().filter(|error| error.status() == Some(403)) {
+            return tracing::warn!(%error, "the control plane rejects this host");
+        }
+        sleep(REVOCATION_INTERVAL).await;
+    }
 }
 
 /// Runs a witness until `shutdown`: an etcd member in a data center without other processes.
@@ -126,8 +142,7 @@ impl Agent {
             let name = self.shared.options.host.clone();
             if let Some(host) = resources.hosts.get(&name) {
                 self.serve(&host.spec);
-                let units = resources.units_on(&name).map(|(unit, _)| unit).collect();
-                self.keyring.ensure(&self.shared.control, &units).await;
+                self.keyring.ensure(&self.shared.control, &resources, (&name, &host.spec.dc)).await;
                 self.reconcile_tasks(&resources);
                 self.instances.apply(&resources, self.keyring.get()).await;
             } else if resources.removed_hosts.contains(name.as_str()) {
@@ -179,7 +194,9 @@ impl Agent {
     }
 
     fn settings(&self, name: &UnitId, unit: &Unit, address: SocketAddr, secret: Keyring) -> Settings {
+        let applications = &self.resources.borrow().applications;
         Settings {
+            has_sidecars: applications.get(&unit.spec.application).is_some_and(|it| !it.spec.sdk),
             unit: name.clone(),
             dc: self.shared.options.dc.clone(),
             application: unit.spec.application.clone(),

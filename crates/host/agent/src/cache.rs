@@ -1,11 +1,13 @@
-//! The agent's cache of data centers, hosts, applications and units, kept current by a watch.
+//! The agent's cache of the resources that concern it, kept current by a watch.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use dujiang_api::host::{Host, HostSpec};
 use dujiang_api::platform::{Application, ApplicationSpec, DataCenter, DataCenterSpec};
+use dujiang_api::publication::ApiSpec;
 use dujiang_api::resource::{Deleted, ResourceList};
+use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::{AppId, DcId, Document, HostId, Kind, Object, UnitId};
 use dujiang_client::{Client, Error, Event};
@@ -22,6 +24,10 @@ pub(crate) struct ResourceCache {
     pub(crate) data_centers: BTreeMap<DcId, Arc<DataCenter>>,
     pub(crate) applications: BTreeMap<AppId, Arc<Application>>,
     pub(crate) hosts: BTreeMap<HostId, Arc<Host>>,
+    pub(crate) configs: BTreeMap<AppId, Arc<Object<ConfigSpec>>>,
+    /// With encrypted values.
+    pub(crate) secrets: BTreeMap<AppId, Arc<Object<SecretSpec>>>,
+    pub(crate) apis: BTreeMap<String, Arc<Object<ApiSpec>>>,
     /// Hosts whose deletion was seen. Absence alone can also mean that a host is not created yet.
     pub(crate) removed_hosts: BTreeSet<String>,
 }
@@ -35,12 +41,11 @@ impl ResourceCache {
         units: Vec<Unit>,
     ) -> Self {
         Self {
-            synced: false,
             units: by_name(units),
             data_centers: by_name(data_centers),
             applications: by_name(applications),
             hosts: by_name(hosts),
-            removed_hosts: BTreeSet::new(),
+            ..Self::default()
         }
     }
 
@@ -77,6 +82,9 @@ impl ResourceCache {
                     UnitSpec::KIND => self.units.retain(|id, _| id.as_str() != name),
                     DataCenterSpec::KIND => self.data_centers.retain(|id, _| id.as_str() != name),
                     ApplicationSpec::KIND => self.applications.retain(|id, _| id.as_str() != name),
+                    ConfigSpec::KIND => self.configs.retain(|id, _| id.as_str() != name),
+                    SecretSpec::KIND => self.secrets.retain(|id, _| id.as_str() != name),
+                    ApiSpec::KIND => drop(self.apis.remove(&name)),
                     HostSpec::KIND => {
                         self.hosts.retain(|id, _| id.as_str() != name);
                         self.removed_hosts.insert(name);
@@ -100,6 +108,9 @@ impl ResourceCache {
                 drop(self.applications.insert(from_value(name)?, Arc::new(item.typed()?)));
             }
             HostSpec::KIND => drop(self.hosts.insert(from_value(name)?, Arc::new(item.typed()?))),
+            ConfigSpec::KIND => drop(self.configs.insert(from_value(name)?, Arc::new(item.typed()?))),
+            SecretSpec::KIND => drop(self.secrets.insert(from_value(name)?, Arc::new(item.typed()?))),
+            ApiSpec::KIND => drop(self.apis.insert(from_value(name)?, Arc::new(item.typed()?))),
             // Skipping the item could make a unit look deleted, which stops its database.
             kind => return Err(Error::Stream(format!("unexpected kind {kind}"))),
         }
@@ -107,7 +118,9 @@ impl ResourceCache {
     }
 }
 
-fn by_name<N: std::str::FromStr + Ord, K: Kind>(items: Vec<Object<K>>) -> BTreeMap<N, Arc<Object<K>>> {
+pub(crate) fn by_name<N: std::str::FromStr + Ord, K: Kind>(
+    items: Vec<Object<K>>,
+) -> BTreeMap<N, Arc<Object<K>>> {
     items.into_iter().filter_map(|item| Some((item.name().parse().ok()?, Arc::new(item)))).collect()
 }
 

@@ -8,29 +8,33 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dujiang_api::HostId;
 use dujiang_api::host::Host;
 use dujiang_api::platform::{Application, DataCenter};
+use dujiang_api::settings::{ConfigSpec, SecretSpec};
 use dujiang_api::unit::Unit;
+use dujiang_api::{HostId, Object};
 use dujiang_service::files;
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use crate::cache::ResourceCache;
+use crate::cache::{ResourceCache, by_name};
 
 /// Minimum time between writes. A move updates a unit several times per second.
 const WRITE_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Content of `resource-cache.json`.
 #[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 struct CacheFile {
     data_centers: Vec<DataCenter>,
     hosts: Vec<Host>,
     applications: Vec<Application>,
     /// Units with a local replica.
     units: Vec<Unit>,
+    configs: Vec<Object<ConfigSpec>>,
+    secrets: Vec<Object<SecretSpec>>,
 }
 
 impl CacheFile {
@@ -40,6 +44,8 @@ impl CacheFile {
             applications: resources.applications.values().map(|item| item.as_ref().clone()).collect(),
             hosts: resources.hosts.values().map(|item| item.as_ref().clone()).collect(),
             units: resources.units_on(host).map(|(_, item)| item.as_ref().clone()).collect(),
+            configs: resources.configs.values().map(|item| item.as_ref().clone()).collect(),
+            secrets: resources.secrets.values().map(|item| item.as_ref().clone()).collect(),
         }
     }
 }
@@ -53,7 +59,9 @@ pub(crate) fn load(path: &Path) -> ResourceCache {
             CacheFile::default()
         }
     };
-    ResourceCache::from_resources(file.data_centers, file.hosts, file.applications, file.units)
+    let resources =
+        ResourceCache::from_resources(file.data_centers, file.hosts, file.applications, file.units);
+    ResourceCache { configs: by_name(file.configs), secrets: by_name(file.secrets), ..resources }
 }
 
 /// Rewrites the file whenever the cache changes.

@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
-use dujiang_api::dns::DnsSpec;
 use dujiang_api::error::chain;
 use dujiang_api::protocol::{CertificateRequest, CertificatesReply, CertificatesRequest};
 use dujiang_api::{DcId, HostId, PlatformId};
@@ -52,18 +51,26 @@ impl CertificateManager {
         resources: watch::Receiver<ResourceCache>,
         renewals: watch::Sender<u64>,
     ) {
-        let mut last_error = String::new();
+        // The hosts that existed when the databases last received the revocation list.
+        let (mut last_error, mut hosts) = (String::new(), None::<BTreeSet<HostId>>);
         loop {
             sleep(CHECK_INTERVAL).await;
             let current = resources.borrow().clone();
             let required = self.required(&current);
-            let due: Vec<&SpiffeId> = required.iter().filter(|name| self.is_due(name, &current)).collect();
+            let needs_list =
+                current.synced && hosts.as_ref().is_none_or(|hosts| !hosts.iter().eq(current.hosts.keys()));
+            let is_due =
+                |name: &&SpiffeId| needs_list && name.role() == Role::Postgres || self.is_due(name, &current);
+            let due: Vec<&SpiffeId> = required.iter().filter(is_due).collect();
             if due.is_empty() {
                 continue;
             }
             match self.obtain(&due).await {
                 Ok(()) => {
                     last_error.clear();
+                    if needs_list {
+                        hosts = Some(current.hosts.keys().cloned().collect());
+                    }
                     renewals.send_modify(|count| *count += 1);
                 }
                 // Retries run four times per second, so each distinct error is logged once.
@@ -123,9 +130,10 @@ impl CertificateManager {
         let Ok(bundle) = Bundle::read(&self.dir.file(name)) else { return true };
         // The gateway's certificate must list the applications' current DNS names.
         if name.role() == Role::Gateway && resources.synced {
-            let required =
-                resources.applications.values().flat_map(|app| &app.spec.dns).flat_map(DnsSpec::host_names);
-            if !bundle.dns_names().is_ok_and(|names| required.eq(names)) {
+            let apis = resources.apis.values().filter_map(|api| api.spec.hostname.clone());
+            let required: BTreeSet<_> =
+                resources.applications.values().flat_map(|app| app.spec.dns_names()).chain(apis).collect();
+            if !bundle.dns_names().is_ok_and(|names| required.iter().eq(&names)) {
                 return true;
             }
         }
@@ -146,7 +154,9 @@ impl CertificateManager {
         }
         for ((name, key), response) in due.iter().zip(&keys).zip(reply.certificates) {
             let bundle = Bundle::from_response(key, response.certificate, response.ca_certificate);
-            let written = bundle.and_then(|bundle| bundle.write(&self.dir.file(name)));
+            let written = bundle.and_then(|bundle| {
+                bundle.with_revocation_list(response.revocation_list).write(&self.dir.file(name))
+            });
             written.map_err(|error| format!("{name}: {error}"))?;
             tracing::info!(%name, "certificate renewed");
         }

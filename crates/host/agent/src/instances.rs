@@ -2,154 +2,119 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::path::Path;
 
 use dujiang_api::host::HostSpec;
-use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
+use dujiang_api::platform::DataCenterSpec;
 use dujiang_api::report::InstanceReport;
 use dujiang_api::units_file::UnitsFile;
-use dujiang_pki::{Keyring, Role, SpiffeId};
+use dujiang_pki::{Keyring, Role};
 use dujiang_service::files;
-use dujiang_service::process::{Priority, ProcessSupervisor, Spec};
-use futures_util::future::join_all;
+use dujiang_service::process::{Priority, Spec, tail};
 use tokio::sync::watch;
 
 use crate::cache::ResourceCache;
 use crate::jwks::JwksCache;
 use crate::options::Options;
+use crate::runtime::{Caches, HostView, Pods, Processes, Runtime as _};
+use crate::supervised::{DesiredProcess, ProcessSet};
 use crate::units_file;
 
-/// Time for a process to finish in-flight requests.
-const GRACE: Duration = Duration::from_secs(10);
 /// Process names in reports, records and logs.
 const GATEWAY: &str = "gateway";
 const TELEMETRY: &str = "telemetry";
 
-/// The supervised processes, by name.
+/// Everything that the host runs besides databases and the control plane.
 #[derive(Debug)]
 pub(crate) struct Instances {
     options: Options,
-    client: reqwest::Client,
-    running: BTreeMap<String, Instance>,
+    system: ProcessSet,
+    caches: Caches,
+    processes: Processes,
+    pods: Pods,
+    /// The content of `units.json`.
     units: Option<UnitsFile>,
     keys: watch::Receiver<JwksCache>,
-}
-
-#[derive(Debug)]
-struct Instance {
-    spec: Spec,
-    address: SocketAddr,
-    supervisor: ProcessSupervisor,
-    /// Why the instance rejects every access token, if it does.
-    missing_keys: Option<String>,
-}
-
-struct DesiredInstance {
-    spec: Spec,
-    address: SocketAddr,
-    /// False while its certificate, or the first response of its token issuer, is pending.
-    can_start: bool,
-    missing_keys: Option<String>,
+    /// Why an application on the SDK rejects every access token, by its name.
+    missing_keys: BTreeMap<String, String>,
 }
 
 impl Instances {
     pub(crate) fn new(options: Options, client: reqwest::Client, keys: watch::Receiver<JwksCache>) -> Self {
-        Self { options, client, running: BTreeMap::new(), units: None, keys }
+        Self {
+            options,
+            system: ProcessSet::new(client.clone()),
+            caches: Caches::new(client.clone()),
+            processes: Processes::new(client.clone()),
+            pods: Pods::new(client),
+            units: None,
+            keys,
+            missing_keys: BTreeMap::new(),
+        }
     }
 
-    /// Starts, replaces and stops processes to match the resources.
+    /// Starts, replaces and stops processes and Pods to match the resources.
     pub(crate) async fn apply(&mut self, resources: &ResourceCache, keyring: Option<&Keyring>) {
-        let Some(dc) = resources.data_centers.get(&self.options.dc) else { return };
-        let Some(host) = resources.hosts.get(&self.options.host) else { return };
-        let keys = self.keys.borrow().clone();
-        self.write_units(&host.spec, &dc.spec, resources, &keys, keyring);
-        let desired = self.desired(&host.spec, &dc.spec, resources, &keys);
-        let outdated: Vec<String> = self
-            .running
-            .iter()
-            .filter(|(name, instance)| desired.get(*name).is_none_or(|desired| desired.spec != instance.spec))
-            .map(|(name, _)| name.clone())
+        let Some(dc) = resources.data_centers.get(&self.options.dc).map(|dc| &dc.spec) else { return };
+        let Some(host) = resources.hosts.get(&self.options.host).map(|host| &host.spec) else { return };
+        let [gateway, telemetry] =
+            [Role::Gateway, Role::Telemetry].map(|role| self.options.role_identity_file(role));
+        let system = [
+            (self.gateway(host, dc, &gateway), host.socket(dc.gateway.port), gateway.exists()),
+            (self.telemetry(host, &telemetry), host.telemetry_address(), telemetry.exists()),
+        ];
+        self.system
+            .apply(
+                system
+                    .map(|(spec, address, can_start)| DesiredProcess {
+                        spec,
+                        address,
+                        can_start,
+                        revision: 0,
+                    })
+                    .into(),
+            )
+            .await;
+
+        let (keys, platform) = (self.keys.borrow().clone(), self.options.identity.name().platform());
+        let on_sdk = resources.applications.iter().filter(|(_, application)| application.spec.sdk);
+        self.missing_keys = on_sdk
+            .filter_map(|(name, it)| Some((name.to_string(), keys.missing_keys(platform, &it.spec)?)))
             .collect();
-        let stops = outdated.iter().filter_map(|name| self.running.remove(name));
-        join_all(stops.map(|instance| instance.supervisor.stop(GRACE))).await;
-        for (name, DesiredInstance { spec, address, can_start, missing_keys }) in desired {
-            if !can_start && !self.running.contains_key(&name) {
-                continue;
-            }
-            let client = self.client.clone();
-            let instance = self.running.entry(name).or_insert_with(|| Instance {
-                supervisor: ProcessSupervisor::start(spec.clone(), client),
-                spec,
-                address,
-                missing_keys: None,
-            });
-            instance.missing_keys = missing_keys;
-        }
+        let units = self.update_units(host, dc, resources, &keys, keyring);
+        let view = HostView { options: &self.options, host, dc, resources, keyring, units: &units };
+        let (pods, processes) =
+            view.workloads().into_iter().partition(|workload| workload.template.image.is_some());
+        self.caches.apply(&view).await;
+        self.pods.apply(&view, pods).await;
+        self.processes.apply(&view, processes).await;
     }
 
-    /// The status of each process.
+    /// The status of each process and Pod.
     pub(crate) fn report(&self) -> BTreeMap<String, InstanceReport> {
-        let report = |instance: &Instance| {
-            let status = instance.supervisor.status();
-            InstanceReport {
-                address: instance.address,
-                ready: status.ready && instance.missing_keys.is_none(),
-                pid: status.pid.and_then(|pid| u32::try_from(pid).ok()),
-                starts: status.starts,
-                note: instance.missing_keys.clone().filter(|_| status.ready).unwrap_or(status.note),
-            }
-        };
-        self.running.iter().map(|(name, instance)| (name.clone(), report(instance))).collect()
-    }
-
-    /// Stops all processes.
-    pub(crate) async fn stop(&mut self) {
-        let running = std::mem::take(&mut self.running);
-        join_all(running.into_values().map(|running| running.supervisor.stop(GRACE))).await;
-    }
-
-    fn desired(
-        &self,
-        host: &HostSpec,
-        dc: &DataCenterSpec,
-        resources: &ResourceCache,
-        keys: &JwksCache,
-    ) -> BTreeMap<String, DesiredInstance> {
-        let platform = self.options.identity.name().platform();
-        let identity = self.options.role_identity_file(Role::Gateway);
-        let gateway = DesiredInstance {
-            spec: self.gateway(host, dc, &identity),
-            address: host.socket(dc.gateway.port),
-            can_start: identity.exists(),
-            missing_keys: None,
-        };
-        let identity = self.options.role_identity_file(Role::Telemetry);
-        let telemetry = DesiredInstance {
-            spec: self.telemetry(host, &identity),
-            address: host.telemetry_address(),
-            can_start: identity.exists(),
-            missing_keys: None,
-        };
-        let mut desired = BTreeMap::from([(GATEWAY.to_owned(), gateway), (TELEMETRY.to_owned(), telemetry)]);
-        for (app, record) in &resources.applications {
-            if !record.spec.data_centers.contains(&self.options.dc) {
-                continue;
-            }
-            for number in 0..record.spec.instances {
-                let name = format!("{app}-{number}");
-                let address = host.instance_address(&record.spec, number);
-                let identity =
-                    self.options.identity_file(&SpiffeId::application(platform, &self.options.dc, app));
-                let spec = self.instance(&name, &record.spec, address, &identity);
-                let can_start = identity.exists()
-                    && self.options.keyring_file().exists()
-                    && keys.trusted(platform, app, &record.spec).is_some();
-                let missing_keys = keys.missing_keys(platform, &record.spec);
-                desired.insert(name, DesiredInstance { spec, address, can_start, missing_keys });
+        let all = [self.system.report(), self.caches.report(), self.pods.report(), self.processes.report()];
+        let mut reports: BTreeMap<_, _> = all.into_iter().flatten().collect();
+        for (name, report) in reports.iter_mut().filter(|(_, report)| report.ready) {
+            if let Some(reason) =
+                name.rsplit_once('-').and_then(|(application, _)| self.missing_keys.get(application))
+            {
+                (report.ready, report.note) = (false, reason.clone());
             }
         }
-        desired
+        for (name, report) in reports.iter_mut().filter(|(_, report)| !report.ready && report.revision > 0) {
+            report.log_tail.get_or_insert_with(|| tail(&self.options.dir().join(format!("log/{name}.log"))));
+        }
+        reports
+    }
+
+    /// Stops everything.
+    pub(crate) async fn stop(&mut self) {
+        tokio::join!(
+            self.system.apply(Vec::new()),
+            self.processes.stop(),
+            self.pods.stop(),
+            self.caches.stop()
+        );
     }
 
     /// `words`, followed by the flags that gateway and collector share.
@@ -169,8 +134,7 @@ impl Instances {
         ];
         args.extend(rest.into_iter().flat_map(|(name, value)| [name.to_owned(), value]));
         args.extend(self.options.members.iter().map(|(dc, host)| format!("--member={dc}={host}")));
-        let program = self.options.program.clone();
-        self.spec(TELEMETRY, program, args, BTreeMap::new(), host.telemetry_address(), Priority::Telemetry)
+        self.spec(TELEMETRY, args, host.telemetry_address(), Priority::Telemetry)
     }
 
     fn gateway(&self, host: &HostSpec, dc: &DataCenterSpec, identity: &Path) -> Spec {
@@ -189,48 +153,28 @@ impl Instances {
             args.push("--plain-http".to_owned());
         }
         args.extend(dc.gateway.certificates.iter().map(|file| format!("--certificate={file}")));
-        self.spec(GATEWAY, self.options.program.clone(), args, BTreeMap::new(), admin, Priority::Serving)
+        self.spec(GATEWAY, args, admin, Priority::Serving)
     }
 
-    fn instance(&self, name: &str, app: &ApplicationSpec, address: SocketAddr, identity: &Path) -> Spec {
-        let mut args = vec![
-            "--listen".to_owned(),
-            address.to_string(),
-            "--units".to_owned(),
-            self.options.dir().join("units.json").display().to_string(),
-            "--secret".to_owned(),
-            self.options.keyring_file().display().to_string(),
-            "--identity".to_owned(),
-            identity.display().to_string(),
-        ];
-        args.extend(app.args.iter().cloned());
-        let program = resolve_command(&app.command, &self.options.program);
-        self.spec(name, program, args, app.env.clone(), address, Priority::Serving)
+    fn spec(&self, name: &str, args: Vec<String>, ready: SocketAddr, priority: Priority) -> Spec {
+        self.options.process(
+            name,
+            self.options.program.clone(),
+            args,
+            format!("https://{ready}/readyz"),
+            priority,
+        )
     }
 
-    fn spec(
-        &self,
-        name: &str,
-        program: PathBuf,
-        args: Vec<String>,
-        mut env: BTreeMap<String, String>,
-        ready: SocketAddr,
-        priority: Priority,
-    ) -> Spec {
-        let ready = format!("https://{ready}/readyz");
-        let spec = self.options.process(name, program, args, ready, priority);
-        env.extend(spec.env);
-        Spec { env, ..spec }
-    }
-
-    fn write_units(
+    /// Builds the units file, and writes it if it has changed.
+    fn update_units(
         &mut self,
         host: &HostSpec,
         dc: &DataCenterSpec,
         resources: &ResourceCache,
         keys: &JwksCache,
         keyring: Option<&Keyring>,
-    ) {
+    ) -> UnitsFile {
         let platform = self.options.identity.name().platform();
         let applications = resources.applications.iter();
         let issuers = applications
@@ -238,21 +182,13 @@ impl Instances {
         let has_password = |unit: &_| keyring.is_some_and(|keyring| keyring.covers(unit));
         let file =
             units_file::build((&self.options.host, host), dc, resources, has_password, issuers.collect());
-        if self.units.as_ref() == Some(&file) {
-            return;
-        }
-        let path = self.options.dir().join("units.json");
-        match files::write_json(&path, &file) {
-            Ok(()) => self.units = Some(file),
-            Err(error) => {
-                tracing::error!(path = %path.display(), %error, "cannot write the units file");
+        if self.units.as_ref() != Some(&file) {
+            let path = self.options.dir().join("units.json");
+            match files::write_json(&path, &file) {
+                Ok(()) => self.units = Some(file.clone()),
+                Err(error) => tracing::error!(path = %path.display(), %error, "cannot write the units file"),
             }
         }
+        file
     }
-}
-
-/// Resolves a bare command name next to the agent's executable, falling back to `PATH`.
-fn resolve_command(program: &str, own: &Path) -> PathBuf {
-    let beside = files::parent(own).join(program);
-    if !program.contains('/') && beside.is_file() { beside } else { PathBuf::from(program) }
 }

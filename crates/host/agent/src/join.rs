@@ -4,9 +4,9 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
 use dujiang_api::error::chain;
-use dujiang_api::protocol::{JoinReply, JoinRequest};
+use dujiang_api::protocol::{JoinReply, JoinRequest, LEADER_HINT};
 use dujiang_client::{Client, Method};
-use dujiang_pki::{Bundle, JoinToken, Role, SigningRequest, SpiffeId};
+use dujiang_pki::{Bundle, Identity, JoinToken, Role, SigningRequest, SpiffeId};
 use tokio::time::{Instant, sleep};
 
 use crate::options::IdentityDir;
@@ -36,6 +36,14 @@ pub enum JoinError {
         /// The server's error.
         problem: String,
     },
+    /// The server's certificate does not verify against the token's CA.
+    #[error("{server} is not a control server of the platform that issued the token: {cause}")]
+    UntrustedServer {
+        /// Its URL.
+        server: String,
+        /// The TLS error.
+        cause: String,
+    },
     /// No control server accepted or rejected the request.
     #[error("no control server responded within {} s; last error: {last}", JOIN_TIMEOUT.as_secs())]
     Timeout {
@@ -60,9 +68,9 @@ pub async fn join(token: &JoinToken, control: &[String], data: &Path) -> Result<
     if token.not_after()? <= SystemTime::now() {
         return Err(JoinError::Expired(name.clone()));
     }
-    let client = Client::new(control, &token.identity()?)?;
     let key = SigningRequest::new()?;
-    let reply = send(&client, &JoinRequest { request: key.pem().to_owned() }).await?;
+    let reply =
+        send(control.to_vec(), &token.identity()?, &JoinRequest { request: key.pem().to_owned() }).await?;
     let response = reply.certificate.clone();
     if response.ca_certificate != token.ca_certificate() {
         return Err(JoinError::WrongCa);
@@ -80,18 +88,28 @@ pub async fn join(token: &JoinToken, control: &[String], data: &Path) -> Result<
 }
 
 /// Retries until a server accepts or rejects the request, which is idempotent for one key.
-async fn send(client: &Client, body: &JoinRequest) -> Result<JoinReply, JoinError> {
+async fn send(
+    mut servers: Vec<String>,
+    identity: &Identity,
+    body: &JoinRequest,
+) -> Result<JoinReply, JoinError> {
     let deadline = Instant::now() + JOIN_TIMEOUT;
     let mut last = "no control server is configured".to_owned();
     while Instant::now() < deadline {
-        for endpoint in client.per_endpoint() {
+        for endpoint in Client::new(&servers, identity)?.per_endpoint() {
             let server = endpoint.endpoint().to_owned();
             match endpoint.request(Method::POST, "/v1/join").timeout(REQUEST_TIMEOUT).body(body).json().await
             {
                 Ok(reply) => return Ok(reply),
                 // The server is unreachable, is not the leader, or does not know the outcome.
                 Err(error) if matches!(error.status(), None | Some(503 | 504)) => {
-                    last = format!("{server}: {}", chain(&error));
+                    let cause = chain(&error);
+                    if cause.contains("invalid peer certificate") {
+                        return Err(JoinError::UntrustedServer { server, cause });
+                    }
+                    let leader = cause.split_once(LEADER_HINT).map(|(_, url)| url.to_owned());
+                    servers.extend(leader.filter(|url| !servers.contains(url)));
+                    last = format!("{server}: {cause}");
                 }
                 Err(error) => return Err(JoinError::Rejected { server, problem: error.to_string() }),
             }

@@ -1,16 +1,16 @@
 //! Obtains the database passwords of the host's replicas, and keeps them on disk for restarts during an outage.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use dujiang_api::UnitId;
 use dujiang_api::error::chain;
 use dujiang_api::protocol::HostKeys;
+use dujiang_api::{DcId, HostId};
 use dujiang_client::{Client, Method};
 use dujiang_pki::Keyring;
 use dujiang_service::files;
 
+use crate::cache::ResourceCache;
 use crate::options::Options;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -34,9 +34,25 @@ impl KeyringFile {
         self.keyring.as_ref()
     }
 
-    /// Replaces the keyring unless it covers all `units`. After a failure, the next call tries again.
-    pub(crate) async fn ensure(&mut self, control: &Client, units: &BTreeSet<&UnitId>) {
-        if self.get().is_some_and(|keyring| units.iter().all(|unit| keyring.covers(unit))) {
+    /// Replaces the keyring unless it has the passwords of the host's replicas and sidecars. After a failure, the next call tries again.
+    pub(crate) async fn ensure(
+        &mut self,
+        control: &Client,
+        resources: &ResourceCache,
+        (host, dc): (&HostId, &DcId),
+    ) {
+        let suffices = |keyring: &Keyring| {
+            let mut local = resources.applications.iter().filter(|(_, it)| it.spec.data_centers.contains(dc));
+            local.all(|(name, _)| keyring.application_key(name).is_some())
+                && resources.units.iter().all(|(name, unit)| {
+                    let application = &unit.spec.application;
+                    let has_sidecars =
+                        resources.applications.get(application).is_some_and(|it| it.spec.has_sidecars_in(dc));
+                    (unit.status.placement_on(host).is_none() || keyring.covers(name))
+                        && !(has_sidecars && keyring.password(name, application.as_str()).is_empty())
+                })
+        };
+        if self.get().is_some_and(suffices) {
             return;
         }
         match self.fetch(control).await {

@@ -26,8 +26,10 @@ mod preflight;
 mod preflight_runner;
 pub mod processes;
 mod reporter;
+mod runtime;
 mod server;
 mod shared;
+mod supervised;
 mod task;
 mod units_file;
 

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use dujiang_api::{DcId, HostId};
+use dujiang_api::{AppId, DcId, HostId};
 use dujiang_pki::{AllowedPeers, Identity, Role, SpiffeId, http_client};
 use dujiang_service::files;
 use dujiang_service::process::{Priority, Spec};
@@ -77,6 +77,11 @@ impl Options {
     /// The certificate bundle of a local role.
     pub(crate) fn role_identity_file(&self, role: Role) -> PathBuf {
         self.identity_file(&SpiffeId::in_dc(self.identity.name().platform(), &self.dc, role))
+    }
+
+    /// The certificate bundle of an application.
+    pub(crate) fn application_identity_file(&self, name: &AppId) -> PathBuf {
+        self.identity_file(&SpiffeId::application(self.identity.name().platform(), &self.dc, name))
     }
 
     /// The file with the host's database passwords.

@@ -25,7 +25,7 @@ const READ_UNPRIVILEGED: &str = "
 const SCHEMA_DIGEST: &str = "(SELECT encode(sha256(textsend(concat(nspowner, nspacl,
     ARRAY(SELECT (proname, proargtypes, prosrc, provolatile, prosecdef, proconfig, proowner, proacl)::text
         FROM pg_proc WHERE pronamespace = n.oid
-        AND proname IN ('enter', 'before_commit', 'after_commit', 'read_unprivileged') ORDER BY oid),
+        AND proname IN ('enter', 'before_commit', 'after_commit', 'is_replicated', 'read_unprivileged') ORDER BY oid),
     ARRAY(SELECT (relname, relkind, relpersistence, relowner, relacl, relhasrules, relhastriggers, relrowsecurity,
             relchecks, attname, atttypid, attacl)::text
         FROM pg_class AS c JOIN pg_attribute ON attrelid = c.oid AND attnum > 0 WHERE relnamespace = n.oid
@@ -84,7 +84,17 @@ impl Replica {
     pub(crate) fn schema_sql(&self) -> String {
         let app = identifier(self.settings.application.as_str());
         let fence = self.fence_sql(Epoch(0), &SyncSet { members: [].into(), required_acks: 1 });
-        format!("ALTER SCHEMA public OWNER TO {app};\n{}\n{fence}\n\n", objects_sql())
+        let outbox = self.settings.has_sidecars.then(|| {
+            format!(
+                "CREATE SCHEMA outbox AUTHORIZATION {app}; SET ROLE {app};\n{}\nRESET ROLE;\n\n",
+                include_str!("outbox.sql")
+            )
+        });
+        format!(
+            "ALTER SCHEMA public OWNER TO {app};\n{}\n{fence}\n\n{}",
+            objects_sql(),
+            outbox.unwrap_or_default()
+        )
     }
 
     /// SQL that replaces the content of the fence's tables.

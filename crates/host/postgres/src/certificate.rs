@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::{fs, io};
 
-use dujiang_pki::Bundle;
+use dujiang_pki::{Bundle, revoked_serial_numbers};
 use dujiang_service::files::FileVersion;
 use dujiang_service::{lock, proc};
 use nix::sys::signal::{Signal, kill};
@@ -23,17 +23,29 @@ impl ConfigFiles {
     pub(crate) fn ca_certificate(&self) -> PathBuf {
         self.dir().join("ca.pem")
     }
+
+    /// The revoked certificates of removed hosts.
+    pub(crate) fn revocation_list(&self) -> PathBuf {
+        self.dir().join("crl.pem")
+    }
 }
 
 impl Replica {
-    /// Loads a renewed certificate for new connections. Existing connections are unaffected.
+    /// Loads a renewed certificate for new connections. Existing connections end only if their certificate is revoked.
     pub async fn reload_certificate(&self) -> Result<(), PostgresError> {
         let renewed = FileVersion::of(&self.settings.database_identity);
         if renewed == *lock(&self.loaded_certificate) || self.is_stopped().await? {
             return Ok(());
         }
-        self.install()?;
+        let revoked = revoked_serial_numbers(self.install()?.revocation_list());
         self.signal_reload()?;
+        if !revoked.is_empty() {
+            let revoked = revoked.join(", ");
+            let sql = format!(
+                "SELECT pg_terminate_backend(pid) FROM pg_stat_ssl WHERE client_serial IN ({revoked})"
+            );
+            self.session().await?.rows("terminate the sessions of removed hosts", &sql).await?;
+        }
         *lock(&self.loaded_certificate) = renewed;
         tracing::info!(unit = %self.settings.unit, "database certificate reloaded");
         Ok(())
@@ -66,11 +78,13 @@ impl Replica {
             .map_err(|errno| file_error("signal the process of", &path)(io::Error::from(errno)))
     }
 
-    fn install(&self) -> Result<(), PostgresError> {
+    fn install(&self) -> Result<Bundle, PostgresError> {
         let bundle = Bundle::read(&self.settings.database_identity).map_err(PostgresError::Identity)?;
         self.settings.installation.create_dir(self.files.dir())?;
         let installation = &self.settings.installation;
         installation.write_private(&self.files.ca_certificate(), bundle.ca_certificate())?;
-        installation.write_private(&self.files.identity(), &bundle.certificate_and_key())
+        installation.write_private(&self.files.revocation_list(), bundle.revocation_list())?;
+        installation.write_private(&self.files.identity(), &bundle.certificate_and_key())?;
+        Ok(bundle)
     }
 }

@@ -288,6 +288,7 @@ fn parameters(
         ("ssl_cert_file", files.identity().display().to_string()),
         ("ssl_key_file", files.identity().display().to_string()),
         ("ssl_ca_file", files.ca_certificate().display().to_string()),
+        ("ssl_crl_file", files.revocation_list().display().to_string()),
         ("tcp_keepalives_idle", "5".to_owned()),
         ("tcp_keepalives_interval", "1".to_owned()),
         ("tcp_keepalives_count", "3".to_owned()),
@@ -380,7 +381,7 @@ fn hba_text(settings: &Settings, state: &State) -> String {
          hostssl \"{app}\" {ROLE_READ_ONLY} all {AUTH}\n"
     );
     if state.open {
-        let _ = writeln!(text, "hostssl \"{app}\" \"{app}\" samehost {AUTH}");
+        let _ = writeln!(text, "hostssl \"{app}\" \"{app}\" all {AUTH}");
     }
     text
 }

@@ -112,4 +112,18 @@ BEGIN
 END
 $$;
 
-GRANT EXECUTE ON FUNCTION dujiang.enter, dujiang.before_commit, dujiang.after_commit TO PUBLIC;
+-- Whether the sync set has flushed all WAL written so far, including that of asynchronous commits.
+CREATE FUNCTION dujiang.is_replicated() RETURNS boolean
+    LANGUAGE plpgsql SECURITY DEFINER SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    written pg_lsn := pg_current_wal_insert_lsn();
+BEGIN
+    RETURN pg_current_wal_flush_lsn() >= written AND EXISTS (
+        SELECT FROM dujiang.sync_sets WHERE valid_until = 'infinity' AND required_acks <= (
+            SELECT count(DISTINCT application_name)
+            FROM pg_stat_get_wal_senders() AS sender, pg_stat_get_activity(sender.pid)
+            WHERE application_name = ANY (members) AND flush_lsn >= written));
+END
+$$;
+
+GRANT EXECUTE ON FUNCTION dujiang.enter, dujiang.before_commit, dujiang.after_commit, dujiang.is_replicated TO PUBLIC;

@@ -22,6 +22,8 @@ pub(crate) const ROLE_READ_ONLY: &str = dujiang_pki::READ_ONLY_DATABASE_ROLE;
 /// The static configuration of a replica.
 #[derive(Debug, Clone)]
 pub struct Settings {
+    /// Whether the application connects through sidecars, which get an outbox and time to disconnect before a move.
+    pub has_sidecars: bool,
     /// The unit.
     pub unit: UnitId,
     /// This data center.

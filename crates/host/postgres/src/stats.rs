@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use crate::config;
 use crate::error::PostgresError;
 use crate::replica::{Replica, StatsSession};
-use crate::sql::{IS_PLAIN, NO_EXCLUSION, Session, field, identifier};
+use crate::sql::{IS_PLAIN, NO_EXCLUSION, Session, field, identifier, literal};
 
 /// Statistics are reported as unknown instead of waiting, for example for a migration's locks.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
@@ -43,6 +43,22 @@ impl Replica {
                 ReplicaStats::default()
             }
             Err(_) => ReplicaStats::default(),
+        }
+    }
+
+    /// Waits up to `limit` until the sidecars have disconnected, which they do between transactions when a unit is
+    /// being sealed. Errors only end the wait.
+    pub async fn wait_for_sidecars(&self, limit: Duration) {
+        let sessions = format!("{CLIENTS} AND usename = {}", literal(self.settings.application.as_str()));
+        let disconnected = async {
+            let session = self.new_session().await?;
+            while field::<u64>(&session.row("count the sidecars' sessions", &sessions).await?, 0) > Some(0) {
+                tokio::time::sleep(crate::lifecycle::POLL).await;
+            }
+            Ok::<_, PostgresError>(())
+        };
+        if self.settings.has_sidecars && !matches!(timeout(limit, disconnected).await, Ok(Ok(()))) {
+            tracing::warn!(unit = %self.settings.unit, "the move ends transactions that are still open");
         }
     }
 

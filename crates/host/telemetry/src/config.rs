@@ -8,7 +8,7 @@ use std::time::Duration;
 use dujiang_api::DcId;
 use dujiang_api::host::HostSpec;
 use dujiang_api::telemetry::{HEARTBEAT, MailSpec, TelemetrySpec};
-use dujiang_pki::Role;
+use dujiang_pki::{Role, application_dns_name};
 use serde_json::{Value, json};
 
 use crate::inventory::Inventory;
@@ -67,6 +67,12 @@ pub(crate) fn prometheus(
     }
     let mut jobs: Vec<Value> =
         addresses.into_iter().map(|(process, address)| job(dc, &process, &address, files.identity)).collect();
+    // A Pod's certificate does not list its address.
+    for application in inventory.applications.iter().filter(|it| !it.status.endpoints.is_empty()) {
+        for job in jobs.iter_mut().filter(|job| job["job_name"] == application.name()) {
+            job["tls_config"]["server_name"] = json!(application_dns_name(application.name()));
+        }
+    }
     let engines =
         [("prometheus", local.metrics), ("history", local.long_term), ("alertmanager", local.alerts)];
     jobs.extend(engines.map(|(process, address)| engine_job(dc, process, address, files.private)));

@@ -81,8 +81,8 @@ impl Inventory {
         });
         targets.extend(local.map(|address| target("control", *address)));
         for app in self.applications.iter().filter(|app| app.spec.data_centers.contains(dc)) {
-            let addresses =
-                hosts().flat_map(|host| (0..app.spec.instances).map(|n| host.instance_address(&app.spec, n)));
+            let hosts = self.hosts.iter().filter(|host| host.spec.dc == *dc);
+            let addresses = hosts.flat_map(|host| host::serving_addresses(app, host));
             targets.extend(addresses.map(|address| target(app.name(), address)));
         }
         targets

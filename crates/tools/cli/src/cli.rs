@@ -85,6 +85,12 @@ register! {
         Wait => wait,
         ApiResources => api_resources,
     }
+    "Applications" {
+        App => app,
+        Config => config,
+        Secret => secret,
+        Api => api,
+    }
     "Cloud" {
         Env => environment,
         Machine => machine,
@@ -132,6 +138,7 @@ register! {
         Control => control,
         Agent => agent,
         Gateway => gateway,
+        Sidecar => sidecar,
         Telemetry => telemetry,
     }
     "Other" {

@@ -5,6 +5,7 @@ pub mod commands;
 pub mod context;
 pub mod deletion;
 mod disk_image;
+mod edit;
 pub mod format;
 mod installation;
 pub mod login;

@@ -22,11 +22,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     let application = AppId::new("shop")?;
     let key = KeySource::Header { name: "x-customer".to_owned(), form: KeyForm::Hash };
     let route = ApplicationRoute {
-        routes: vec![RouteRule { prefix: "/".to_owned(), key }],
+        routes: vec![RouteRule { prefix: "/".to_owned(), key, limits: None }],
         instances: BTreeMap::from([(host.clone(), vec![instance.parse()?])]),
+        ..ApplicationRoute::default()
     };
     let unit = |name: &str, slots: &str| -> Result<UnitRoute, Box<dyn Error>> {
         Ok(UnitRoute {
+            database: None,
             unit: UnitId::new(name)?,
             application: application.clone(),
             epoch: Epoch(1),
@@ -40,6 +42,7 @@ fn main() -> Result<(), Box<dyn Error>> {
         units: vec![unit("unit-1", "0-8191")?, unit("unit-2", "8192-16383")?],
         mesh: BTreeMap::new(),
         applications: BTreeMap::from([(application.clone(), route)]),
+        data_centers: BTreeMap::new(),
         dns: None,
         revoked: [].into(),
         backends: Vec::new(),

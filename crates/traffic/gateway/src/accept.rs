@@ -1,18 +1,20 @@
 //! A worker's event loop: accepts connections, performs TLS handshakes and adopts new routing tables.
 
+use std::io;
 use std::rc::Rc;
 
 use dujiang_pki::Role;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
+use tokio::io::{AsyncWriteExt as _, copy_bidirectional};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::either::Either;
 
-use crate::downstream::{ClientIo, ClientState, accept_tls};
+use crate::downstream::{ClientIo, ClientState, ClientStream, accept_tls};
 use crate::limits::{HEAD_BYTES_MAX, TICK};
-use crate::proxy;
 use crate::worker::{ConnectionGuard, Worker, WorkerConfig};
+use crate::{http2, proxy};
 
 async fn serve(guard: ConnectionGuard, stream: TcpStream, client: Rc<ClientState>, is_mesh: bool) {
     let worker = guard.worker.clone();
@@ -23,9 +25,10 @@ async fn serve(guard: ConnectionGuard, stream: TcpStream, client: Rc<ClientState
                 if let Some(host) = peer.name.host() {
                     client.host.get_or_init(|| host.clone());
                 }
-                // Applications are treated as ordinary clients.
                 if peer.name.role() == Role::Gateway {
                     client.mark_gateway();
+                } else {
+                    client.application.get_or_init(|| peer.name.subject().unwrap_or_default().to_owned());
                 }
                 Either::Right(Box::new(stream))
             }
@@ -46,13 +49,12 @@ async fn serve(guard: ConnectionGuard, stream: TcpStream, client: Rc<ClientState
     } else {
         Either::Left(stream)
     };
-    let io = TokioIo::new(ClientIo::new(stream, client.clone()));
-    let service = service_fn(|request| proxy::serve(worker.clone(), client.clone(), request));
-    let result = http1::Builder::new()
-        .max_buf_size(HEAD_BYTES_MAX)
-        .header_read_timeout(None) // enforced by the sweep
-        .serve_connection(io, service)
-        .await;
+    let result = match stream {
+        Either::Right(stream) if stream.get_ref().1.alpn_protocol() == Some(b"h2") => {
+            Box::pin(http2::serve(&worker, &client, stream)).await.map_err(io::Error::other)
+        }
+        stream => serve_http1(&worker, &client, stream).await,
+    };
     if let Err(error) = result {
         tracing::debug!(peer = %client.peer, %error, "client connection failed");
     }
@@ -62,6 +64,24 @@ async fn serve(guard: ConnectionGuard, stream: TcpStream, client: Rc<ClientState
     drop(guard);
 }
 
+/// Serves requests, and after a protocol switch copies bytes in both directions.
+async fn serve_http1(worker: &Rc<Worker>, client: &Rc<ClientState>, stream: ClientStream) -> io::Result<()> {
+    let io = TokioIo::new(ClientIo::new(stream, client.clone()));
+    let service = service_fn(|request| proxy::serve(worker.clone(), client.clone(), request));
+    let mut connection = http1::Builder::new()
+        .max_buf_size(HEAD_BYTES_MAX)
+        .header_read_timeout(None) // enforced by the sweep
+        .serve_connection(io, service);
+    (&mut connection).await.map_err(io::Error::other)?;
+    let Some(upstream) = client.tunnel.take() else { return Ok(()) };
+    let (parts, mut upstream) = (connection.into_parts(), upstream.into_stream());
+    let mut downstream = parts.io.into_inner();
+    downstream.is_tunnel = true;
+    upstream.write_all(&parts.read_buf).await?;
+    upstream.flush().await?;
+    copy_bidirectional(&mut downstream, &mut upstream).await.map(drop)
+}
+
 async fn accept(worker: Rc<Worker>, listener: TcpListener, is_mesh: bool) {
     loop {
         worker.wait_for_capacity().await;
@@ -69,6 +89,7 @@ async fn accept(worker: Rc<Worker>, listener: TcpListener, is_mesh: bool) {
             Ok((stream, peer)) => {
                 // Responses are written in one piece, so Nagle's algorithm would only add latency.
                 if stream.set_nodelay(true).is_ok() {
+                    worker.counts.connections_total.add(1);
                     let (client, guard) = worker.register(peer, is_mesh);
                     let task = tokio::task::spawn_local(serve(guard, stream, client.clone(), is_mesh));
                     client.set_task(task.abort_handle());

@@ -1,18 +1,18 @@
-//! The admin listener: health checks and metrics.
+//! The admin listener: health checks, metrics, and the unit assignments for sidecars.
 
 use std::sync::Arc;
 
-use axum::Router;
-use axum::extract::State;
+use axum::extract::{Query, State};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
-use dujiang_api::{Code, Problem};
-use dujiang_pki::TlsListener;
+use axum::{Extension, Json, Router};
+use dujiang_api::{Code, Problem, Revision};
+use dujiang_pki::{Peer, Role, TlsListener};
 use dujiang_service::http::{Limits, Server, problem_response};
 use dujiang_service::metrics::MEDIA_TYPE;
 use http::header::CONTENT_TYPE;
 
-use crate::limits::{ADMIN_CONNECTIONS_MAX, HEADER_READ_MAX};
+use crate::limits::{ADMIN_CONNECTIONS_MAX, HEADER_READ_MAX, LONG_POLL_MAX};
 use crate::metrics::{self, Metrics};
 use crate::problem;
 
@@ -22,6 +22,7 @@ pub(crate) async fn serve(listener: TlsListener, metrics: Arc<Metrics>) {
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/readyz", get(ready))
         .route("/metrics", get(scrape))
+        .route("/v1/units", get(assignments))
         .fallback(|| async { reject(Code::RouteUnknown, "Use /healthz, /readyz or /metrics.") })
         .method_not_allowed_fallback(|| async { reject(Code::MethodNotAllowed, "Use GET.") })
         .with_state(metrics);
@@ -35,6 +36,29 @@ async fn ready(State(metrics): State<Arc<Metrics>>) -> Response {
         return problem_response(&problem::unavailable("There is no routing table yet."));
     }
     "ok\n".into_response()
+}
+
+#[derive(serde::Deserialize)]
+struct KnownVersion {
+    version: Revision,
+}
+
+/// Returns the calling application's units once the table differs from the version that the caller knows, or after a timeout.
+async fn assignments(
+    State(metrics): State<Arc<Metrics>>,
+    Extension(peer): Extension<Peer>,
+    Query(known): Query<KnownVersion>,
+) -> Response {
+    let mut tables = metrics.table.clone();
+    let changed = tables.wait_for(|table| table.as_ref().is_some_and(|table| table.version != known.version));
+    drop(tokio::time::timeout(LONG_POLL_MAX, changed).await);
+    match (tables.borrow().as_ref(), peer.name.subject().filter(|_| peer.name.role() == Role::Application)) {
+        (None, _) => problem_response(&problem::unavailable("There is no routing table yet.")),
+        (Some(table), Some(name)) if peer.name.host().is_none_or(|host| !table.revoked.contains(host)) => {
+            Json(table.assignments(name)).into_response()
+        }
+        _ => reject(Code::Forbidden, "Only an application has units."),
+    }
 }
 
 async fn scrape(State(metrics): State<Arc<Metrics>>) -> Response {

@@ -4,12 +4,21 @@ use std::net::SocketAddr;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
+use data_encoding::HEXLOWER;
+use dujiang_api::platform::RouteLimits;
+use dujiang_api::protocol::{HEADER_API_KEY, HEADER_SERVICE};
 use dujiang_api::{Code, Problem};
-use dujiang_routing::{Destination, Target};
+use dujiang_routing::authorization::{Caller, authorize};
+use dujiang_routing::decision::CompiledApplication;
+use dujiang_routing::table::Grant;
+use dujiang_routing::{CompiledTable, Destination, Target};
 use http::Response;
 use http::header::{self, HeaderValue};
+use sha2::{Digest as _, Sha256};
 
+use crate::calls::EdgeView;
 use crate::downstream::ClientState;
+use crate::limits::STREAM_IDLE_MAX;
 use crate::payload::{Payload, PayloadError};
 use crate::problem;
 use crate::response_body::{ResponseBody, problem_response};
@@ -46,9 +55,35 @@ pub(crate) struct RequestStats {
 pub(crate) struct Route {
     pub(crate) view: Rc<View>,
     pub(crate) target: Target,
+    /// Index of the target's application.
+    pub(crate) application: Option<usize>,
+    /// Index of the application's grant that permits the request, if it needs one.
+    pub(crate) grant: Option<usize>,
+    pub(crate) limits: RouteLimits,
 }
 
 impl Route {
+    pub(crate) fn application(&self) -> Option<&CompiledApplication> {
+        Some(&self.view.compiled.applications[self.application?])
+    }
+
+    pub(crate) fn has_sidecars(&self) -> bool {
+        self.application().is_some_and(|application| application.has_sidecars)
+    }
+
+    /// The grant that permits the request, and its edge.
+    pub(crate) fn grant(&self) -> Option<(&Grant, &EdgeView)> {
+        Some((
+            &self.application()?.grants[self.grant?],
+            &self.view.applications[self.application?].grants[self.grant?],
+        ))
+    }
+
+    /// The time without data after which a long-lived stream is closed.
+    pub(crate) fn stream_idle_max(&self) -> Duration {
+        self.limits.idle_timeout_s.map_or(STREAM_IDLE_MAX, seconds)
+    }
+
     /// The target unit; `None` for routes without a key.
     pub(crate) fn unit(&self) -> Option<&UnitView> {
         match self.target {
@@ -58,6 +93,10 @@ impl Route {
     }
 }
 
+pub(crate) fn seconds(count: u32) -> Duration {
+    Duration::from_secs(count.into())
+}
+
 /// The serialized request, reused across attempts.
 pub(crate) struct UpstreamRequest<'r> {
     pub(crate) request: &'r ValidRequest<'r>,
@@ -65,6 +104,8 @@ pub(crate) struct UpstreamRequest<'r> {
     pub(crate) head: Vec<u8>,
     pub(crate) head_len: usize,
     pub(crate) payload: Payload,
+    /// The protocol that it requests a switch to.
+    pub(crate) upgrade: Option<&'static str>,
     /// True once an attempt may have been executed.
     pub(crate) unknown: bool,
 }
@@ -80,7 +121,9 @@ impl RequestContext<'_> {
         if self.client.host.get().is_some_and(|host| view.compiled.revoked.contains(host)) {
             return Err(Problem::new(Code::Forbidden, "The caller's host was removed from the platform."));
         }
-        let target = view.target(request).map_err(problem::from_rejection)?;
+        let (owner, grant) = self.authorize(&view.compiled, request)?;
+        let target = view.compiled.target(owner, request.path, |name| request.header(name));
+        let target = target.map_err(problem::from_rejection)?;
         if self.client.is_gateway()
             && let Target::Unit(unit) = target
         {
@@ -93,9 +136,51 @@ impl RequestContext<'_> {
                 }
             }
         }
-        let route = Route { view, target };
+        let application = view.compiled.application_of(target);
+        let limits = application
+            .map(|index| view.compiled.applications[index].limits(request.path))
+            .unwrap_or_default();
+        let route = Route { view, target, application, grant: application.and(grant), limits };
         self.route = Some(route.clone());
         Ok(route)
+    }
+
+    /// The application that the request names, if any, and the grant that it needs, if any.
+    fn authorize(
+        &self,
+        table: &CompiledTable,
+        request: &ValidRequest<'_>,
+    ) -> Result<(Option<usize>, Option<usize>), Problem> {
+        let check = |owner: usize, caller| {
+            let grant = authorize(&table.applications[owner].grants, caller, request.parts.uri.path());
+            grant.map(|grant| (Some(owner), Some(grant))).map_err(problem::from_rejection)
+        };
+        if self.client.is_external {
+            return match request.text("host").and_then(|host| table.owner(host)) {
+                Some((owner, true)) => {
+                    let digest = Sha256::digest(request.text(HEADER_API_KEY).unwrap_or_default());
+                    check(owner, Caller::Key(&HEXLOWER.encode(&digest)))
+                }
+                owner => Ok((owner.map(|(owner, _)| owner), None)),
+            };
+        }
+        let caller = self.client.application.get().map(String::as_str);
+        let Some(service) = request.text(HEADER_SERVICE).or(caller) else { return Ok((None, None)) };
+        match (table.application(service), caller) {
+            (Some(owner), Some(caller)) if caller != service => check(owner, Caller::Application(caller)),
+            (Some(owner), _) => Ok((Some(owner), None)),
+            (None, Some(_)) => {
+                Err(Problem::new(Code::RouteUnknown, format!("There is no application {service}.")))
+            }
+            (None, None) => Err(problem::unavailable("This gateway does not know the application yet.")),
+        }
+    }
+
+    pub(crate) fn body_bytes_max(&self) -> u64 {
+        self.route
+            .as_ref()
+            .and_then(|route| route.limits.body_bytes)
+            .unwrap_or(self.worker.limits.body_bytes_max)
     }
 
     /// Rejects a request whose body cannot be read.
@@ -104,7 +189,7 @@ impl RequestContext<'_> {
         let problem = match error {
             PayloadError::TooLarge => Problem::new(
                 Code::RequestTooLarge,
-                format!("The body is larger than {} bytes.", self.worker.limits.body_bytes_max),
+                format!("The body is larger than {} bytes.", self.body_bytes_max()),
             ),
             PayloadError::TimedOut => {
                 Problem::new(Code::RequestIncomplete, "The body did not arrive in time.")

@@ -22,6 +22,7 @@ use tokio_util::either::Either;
 
 use crate::options::Limits;
 use crate::problem;
+use crate::upstream::Connection;
 
 /// Time limit of a lingering close.
 const LINGER_MAX: Duration = Duration::from_secs(1);
@@ -57,6 +58,12 @@ pub(crate) struct ClientState {
     pub(crate) is_external: bool,
     /// The peer's host, once the mesh handshake has completed.
     pub(crate) host: OnceCell<HostId>,
+    /// The peer's application, likewise.
+    pub(crate) application: OnceCell<String>,
+    /// The upstream connection after a `101 Switching Protocols` response.
+    pub(crate) tunnel: RefCell<Option<Connection>>,
+    /// Replaces the stall timeout for the current response.
+    pub(crate) stall_max: Cell<Option<Duration>>,
     gateway: Cell<bool>,
     phase: Cell<Phase>,
     since: Cell<Instant>,
@@ -75,6 +82,9 @@ impl ClientState {
             peer,
             is_external,
             host: OnceCell::new(),
+            application: OnceCell::new(),
+            tunnel: RefCell::default(),
+            stall_max: Cell::default(),
             gateway: Cell::new(false),
             // A new connection gets the header timeout, not the longer idle timeout.
             phase: Cell::new(Phase::Head),
@@ -109,7 +119,29 @@ impl ClientState {
     }
 
     pub(crate) fn on_request(&self) {
+        self.stall_max.set(None);
         self.enter(Phase::Serving);
+    }
+
+    /// Makes a stream abort its connection if it cannot be closed gracefully.
+    pub(crate) fn share_task(&self, connection: &Self) {
+        self.task.replace(connection.task.borrow().clone());
+    }
+
+    /// Called when an HTTP/2 connection has no stream left.
+    pub(crate) fn on_idle(&self) {
+        self.enter(Phase::Idle);
+    }
+
+    /// Restarts the timeout of the current phase.
+    pub(crate) fn on_progress(&self) {
+        self.since.set(self.clock.now());
+    }
+
+    /// Ready once [`Self::close`] has been called.
+    pub(crate) fn poll_closed(&self, cx: &Context<'_>) -> Poll<()> {
+        self.register_waker(cx.waker());
+        if self.expired.get() { Poll::Ready(()) } else { Poll::Pending }
     }
 
     /// Called when the response is passed to hyper.
@@ -159,7 +191,7 @@ impl ClientState {
             Phase::Idle => limits.idle_max,
             Phase::Head => limits.header_read_max,
             Phase::Serving => return false,
-            Phase::Responding(_) => limits.stall_max,
+            Phase::Responding(_) => self.stall_max.get().unwrap_or(limits.stall_max),
         };
         now.saturating_duration_since(self.since.get()) > max && self.close()
     }
@@ -233,11 +265,12 @@ pub(crate) struct ClientIo {
     state: Rc<ClientState>,
     /// Problem response that replaces hyper's bodiless error, and the bytes written so far.
     rejection: Option<(Vec<u8>, usize)>,
+    pub(crate) is_tunnel: bool,
 }
 
 impl ClientIo {
     pub(crate) fn new(stream: ClientStream, state: Rc<ClientState>) -> Self {
-        Self { stream: Some(stream), state, rejection: None }
+        Self { stream: Some(stream), state, rejection: None, is_tunnel: false }
     }
 
     fn stream(&mut self) -> io::Result<Pin<&mut ClientStream>> {
@@ -306,6 +339,8 @@ impl AsyncRead for ClientIo {
             Poll::Ready(_) if buf.filled().len() > before && self.state.is_idle() => {
                 self.state.enter(Phase::Head);
             }
+            // Input is progress only in a tunnel.
+            Poll::Ready(_) if self.is_tunnel => self.state.on_progress(),
             Poll::Ready(_) => {}
         }
         result
@@ -324,7 +359,7 @@ impl AsyncWrite for ClientIo {
         let result = self.stream()?.poll_write(cx, buf);
         match result {
             Poll::Pending => self.state.register_waker(cx.waker()),
-            Poll::Ready(_) => self.state.since.set(self.state.clock.now()),
+            Poll::Ready(_) => self.state.on_progress(),
         }
         result
     }

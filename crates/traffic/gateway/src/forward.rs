@@ -9,15 +9,15 @@ use dujiang_api::error::PROBLEM_MEDIA_TYPE;
 use dujiang_api::protocol::HEADER_HOP;
 use dujiang_api::{Code, Problem};
 use dujiang_routing::{Destination, Target};
-use http::{Response, StatusCode, header};
+use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
 use http_body_util::{BodyExt, Limited};
 
-use crate::context::{RequestContext, Route, UpstreamRequest};
+use crate::context::{RequestContext, Route, UpstreamRequest, seconds};
 use crate::limits::{PROBLEM_BYTES_MAX, STALL_MAX, TICK, TOTAL_MAX};
 use crate::payload::{Payload, PayloadError};
 use crate::problem;
 use crate::response_body::{ResponseBody, problem_response};
-use crate::response_head::ResponseHead;
+use crate::response_head::{Framing, ResponseHead};
 use crate::stats::InFlight;
 use crate::upstream::{Connection, Exchange, ExchangeError, Upstream};
 
@@ -35,6 +35,8 @@ enum ForwardError {
     Unsent,
     /// Bytes were sent, so the request may have been executed.
     Sent(&'static str),
+    /// The route's own timeout has expired, which a retry must not extend.
+    TimedOut,
     /// Reading the client's body failed.
     Payload(PayloadError),
 }
@@ -50,7 +52,24 @@ impl RequestContext<'_> {
         let mut in_flight = None;
         let compiled = match route.target {
             Target::Application(application) => {
-                return self.via_instances(outgoing, &route, application, &mut in_flight).await;
+                let mut result = self.via_instances(outgoing, &route, application, &mut in_flight).await;
+                for gateway in &route.view.applications[application].fallbacks {
+                    if self.client.is_gateway()
+                        || !matches!(result, AttemptResult::NotExecuted(_))
+                        || !outgoing.payload.is_replayable()
+                    {
+                        break;
+                    }
+                    result = Box::pin(self.via(
+                        outgoing,
+                        &route,
+                        gateway,
+                        None,
+                        "The application has no ready instance.",
+                    ))
+                    .await;
+                }
+                return result;
             }
             Target::Backend(backend) => {
                 let unreachable = "The external system cannot be reached.";
@@ -98,6 +117,7 @@ impl RequestContext<'_> {
             }
             Err(ForwardError::Unsent) => AttemptResult::NotExecuted(problem::unavailable(unreachable)),
             Err(ForwardError::Sent(reason)) => AttemptResult::Unknown(reason),
+            Err(ForwardError::TimedOut) => timed_out(),
             Err(ForwardError::Payload(error)) => AttemptResult::Response(self.bad_payload(error)),
         }
     }
@@ -114,7 +134,12 @@ impl RequestContext<'_> {
         for instance in instances.filter(|i| i.health.as_ref().is_none_or(|health| health.admits())) {
             match self.exchange(outgoing, route, instance).await {
                 Ok((head, connection, fully_sent)) => {
-                    instance.record_success();
+                    // A sidecar reports its program's connection failures with these.
+                    if matches!(head.status.as_u16(), 503 | 504) && route.has_sidecars() {
+                        instance.record_failure();
+                    } else {
+                        instance.record_success();
+                    }
                     return self
                         .handle_response(outgoing, instance, head, connection, fully_sent, in_flight.take())
                         .await;
@@ -124,6 +149,7 @@ impl RequestContext<'_> {
                     instance.record_failure();
                     return AttemptResult::Unknown(reason);
                 }
+                Err(ForwardError::TimedOut) => return timed_out(),
                 Err(ForwardError::Payload(error)) => return AttemptResult::Response(self.bad_payload(error)),
             }
         }
@@ -202,6 +228,21 @@ impl RequestContext<'_> {
         in_flight: Option<InFlight>,
     ) -> AttemptResult {
         let ResponseHead { status, headers, framing, keep_alive } = head;
+        let is_switch = status == StatusCode::SWITCHING_PROTOCOLS;
+        let is_long_lived =
+            is_switch || framing == Framing::Chunked && has_media_type(&headers, "text/event-stream");
+        self.client.stall_max.set(self.route.as_ref().and_then(|route| {
+            if is_long_lived {
+                Some(route.stream_idle_max())
+            } else {
+                route.limits.idle_timeout_s.map(seconds)
+            }
+        }));
+        if is_switch {
+            return self.switch_protocols(outgoing.upgrade, headers, connection);
+        }
+        // A move does not wait for a stream to end.
+        let in_flight = in_flight.filter(|_| !is_long_lived);
         if !fully_sent {
             self.client.linger(); // the client is still sending the request body
         }
@@ -226,6 +267,38 @@ impl RequestContext<'_> {
             None => AttemptResult::Response(response),
         }
     }
+}
+
+impl RequestContext<'_> {
+    /// Hands the upstream connection to the client's connection, if the switch was requested.
+    fn switch_protocols(
+        &self,
+        requested: Option<&'static str>,
+        mut headers: HeaderMap,
+        connection: Connection,
+    ) -> AttemptResult {
+        let Some(protocol) = requested else {
+            return AttemptResult::Unknown("The upstream response is invalid.");
+        };
+        headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
+        headers.insert(header::UPGRADE, HeaderValue::from_static(protocol));
+        self.client.tunnel.replace(Some(connection));
+        self.client.on_stream_start();
+        let mut response = Response::new(ResponseBody::buffered(Bytes::new()));
+        (*response.status_mut(), *response.headers_mut()) = (StatusCode::SWITCHING_PROTOCOLS, headers);
+        AttemptResult::Response(response)
+    }
+}
+
+fn timed_out() -> AttemptResult {
+    AttemptResult::Response(problem_response(&Problem::new(
+        Code::RouteTimeout,
+        "The application did not respond in time.",
+    )))
+}
+
+fn has_media_type(headers: &HeaderMap, expected: &str) -> bool {
+    headers.get(header::CONTENT_TYPE).is_some_and(|actual| actual.as_bytes().starts_with(expected.as_bytes()))
 }
 
 /// Decides whether an upstream problem is retried or returned.
@@ -256,10 +329,7 @@ fn may_be_retryable(response: &Response<ResponseBody>) -> bool {
     matches!(
         response.status(),
         StatusCode::SERVICE_UNAVAILABLE | StatusCode::GATEWAY_TIMEOUT | StatusCode::CONFLICT
-    ) && response
-        .headers()
-        .get(header::CONTENT_TYPE)
-        .is_some_and(|media_type| media_type.as_bytes().starts_with(PROBLEM_MEDIA_TYPE.as_bytes()))
+    ) && has_media_type(response.headers(), PROBLEM_MEDIA_TYPE)
 }
 
 /// Buffers a small body and parses it as problem details, leaving the response intact.
@@ -351,10 +421,16 @@ impl Watchdog {
         }
         let failed =
             |reason| if exchange.sent == 0 { ForwardError::Unsent } else { ForwardError::Sent(reason) };
-        if !exchange.starved && stalled_for >= context.worker.limits.first_byte_max
-            || context.started.elapsed() >= TOTAL_MAX
+        let timeout = route.limits.timeout_s.map(seconds);
+        if !exchange.starved && stalled_for >= timeout.unwrap_or(context.worker.limits.first_byte_max)
+            || context.started.elapsed() >= TOTAL_MAX + timeout.unwrap_or_default()
         {
-            return Some(failed("Timed out waiting for the upstream response."));
+            let is_final = timeout.is_some() && exchange.sent > 0;
+            return Some(if is_final {
+                ForwardError::TimedOut
+            } else {
+                failed("Timed out waiting for the upstream response.")
+            });
         }
         // A former home or a dead instance will not respond, so retry elsewhere if that is safe.
         let obsolete =

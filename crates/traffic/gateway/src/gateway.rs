@@ -11,6 +11,7 @@ use dujiang_pki::{Acceptor, AllowedPeers, CertificateReloader, Connector, Identi
 use tokio::sync::watch;
 
 use crate::access_log::{self, AccessLogQueue};
+use crate::calls::Edges;
 use crate::control_link::ControlLink;
 use crate::error::Error;
 use crate::health::HealthRegistry;
@@ -79,7 +80,7 @@ impl Gateway {
         let log = gateway.start_log(&options.access_log, threads)?;
         let certificates = CertificateReloader::open(&options.certificates)?;
         let peers = TlsConfig {
-            clients: (!options.certificates.is_empty()).then(|| certificates.acceptor()),
+            clients: (!options.certificates.is_empty()).then(|| certificates.acceptor().with_http2()),
             instances: Connector::new(&options.identity, expect_instances(&options.identity))?,
             gateways: Connector::new(&options.identity, AllowedPeers::roles(&[Role::Gateway]))?,
             mesh: Acceptor::new(
@@ -100,7 +101,9 @@ impl Gateway {
             cache: options.cache,
         });
         let (counts, metrics_table) = (gateway.counts.clone(), table_rx.clone());
-        let metrics = Arc::new(Metrics { counts, health: health.clone(), table: metrics_table });
+        let edges = Arc::<Edges>::default();
+        let metrics =
+            Arc::new(Metrics { counts, edges: edges.clone(), health: health.clone(), table: metrics_table });
         let server = dns::Server {
             local_host: options.host,
             host: options.listen.ip(),
@@ -128,6 +131,7 @@ impl Gateway {
                 table: table_rx.clone(),
                 stop: stopped.clone(),
                 counts: gateway.counts.clone(),
+                edges: edges.clone(),
                 health: health.clone(),
                 log: log.clone(),
                 journal: journal.clone(),

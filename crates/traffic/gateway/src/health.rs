@@ -169,6 +169,11 @@ mod tests {
         assert!(!health.half_open(until, Duration::from_millis(until - 1)));
         assert!(health.half_open(until, later));
         assert!(!health.half_open(until, later), "only one");
+        let next = health.ejected_until_ms.load(Ordering::Relaxed);
+        assert!(
+            health.half_open(next, later + EJECTION_TIME),
+            "a trial that never completes is followed by another"
+        );
         health.record_success();
         assert!(health.is_healthy() && health.admits());
     }

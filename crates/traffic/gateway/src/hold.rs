@@ -9,7 +9,7 @@ use http::Response;
 
 use crate::context::{RequestContext, Route, UpstreamRequest};
 use crate::forward::{AttemptResult, backoff};
-use crate::limits::TOTAL_MAX;
+use crate::limits::{KEYLESS_RETRIES_MAX, TOTAL_MAX};
 use crate::problem;
 use crate::response_body::{ResponseBody, problem_response};
 use crate::stats::Shard;
@@ -18,7 +18,7 @@ impl RequestContext<'_> {
     /// Retries where that is safe, until there is a response or a limit is reached.
     pub(crate) async fn retry(
         &mut self,
-        mut outgoing: UpstreamRequest<'_>,
+        outgoing: &mut UpstreamRequest<'_>,
         first: AttemptResult,
     ) -> Response<ResponseBody> {
         let mut outcome = first;
@@ -31,24 +31,29 @@ impl RequestContext<'_> {
                 AttemptResult::Unknown(reason) => {
                     // Reads have no side effects, so their outcome is never unknown.
                     outgoing.unknown |= !outgoing.request.is_read();
-                    if !outgoing.request.is_retryable() {
-                        break give_up(&outgoing, &problem::unknown(reason));
+                    let has_budget = || {
+                        self.route.as_ref().and_then(Route::grant).is_none_or(|(_, edge)| edge.try_retry())
+                    };
+                    if !(outgoing.request.is_retryable() && has_budget()) {
+                        break give_up(outgoing, &problem::unknown(reason));
                     }
                     problem::unavailable(reason)
                 }
             };
             if self.client.is_gateway() || !outgoing.payload.is_replayable() {
-                break give_up(&outgoing, &problem);
+                break give_up(outgoing, &problem);
             }
-            let Ok(route) = self.route(outgoing.request) else { break give_up(&outgoing, &problem) };
+            let Ok(route) = self.route(outgoing.request) else { break give_up(outgoing, &problem) };
             if route.unit().is_none() {
-                break give_up(&outgoing, &problem);
-            }
-            if let Err(problem) = hold.wait(self, &route, problem, retry).await {
-                break give_up(&outgoing, &problem);
+                if !route.has_sidecars() || retry >= KEYLESS_RETRIES_MAX {
+                    break give_up(outgoing, &problem);
+                }
+                tokio::time::sleep(backoff(retry)).await;
+            } else if let Err(problem) = hold.wait(self, &route, problem, retry).await {
+                break give_up(outgoing, &problem);
             }
             retry += 1;
-            outcome = self.attempt(&mut outgoing).await;
+            outcome = self.attempt(outgoing).await;
         };
         self.stats.held = hold.finish();
         response

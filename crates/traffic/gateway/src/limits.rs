@@ -14,6 +14,8 @@ pub const HELD_PER_UNIT_MAX: u64 = 10_000;
 pub const BUFFERED_BYTES_MAX: usize = 64 << 20;
 /// Largest body that is buffered, which enables retries and shields instances from slow clients.
 pub const REPLAY_BODY_BYTES_MAX: usize = 64 << 10;
+/// Retries of a request without a unit, each of which goes to the next instance.
+pub const KEYLESS_RETRIES_MAX: u32 = 3;
 /// Initial retry backoff while the routing table is unchanged.
 pub const BACKOFF_FIRST: Duration = Duration::from_millis(5);
 /// Maximum retry backoff. On average, half of it is added to the latency.
@@ -34,6 +36,10 @@ pub const HEADER_READ_MAX: Duration = Duration::from_secs(10);
 pub const BODY_READ_MAX: Duration = Duration::from_secs(20);
 /// Maximum time without progress on a streamed body.
 pub const STALL_MAX: Duration = Duration::from_secs(20);
+/// Maximum time without data on an event stream, a WebSocket or a gRPC call.
+pub const STREAM_IDLE_MAX: Duration = Duration::from_secs(300);
+/// Concurrent streams of an HTTP/2 connection; the minimum that RFC 9113 recommends.
+pub const STREAMS_MAX: u32 = 100;
 /// Idle timeout of client connections.
 pub const IDLE_MAX: Duration = Duration::from_secs(75);
 /// Upstream connect timeout; allows one SYN retransmission (1 s) between regions.
@@ -99,5 +105,7 @@ pub const JOURNAL_QUEUE: usize = 8_192;
 pub const JOURNAL_BATCH_DELAY: Duration = Duration::from_millis(5);
 /// Time allowed for in-flight requests at shutdown.
 pub const DRAIN_MAX: Duration = Duration::from_secs(5);
-/// Connections of the admin listener.
-pub const ADMIN_CONNECTIONS_MAX: usize = 64;
+/// Connections of the admin listener; each sidecar keeps one.
+pub const ADMIN_CONNECTIONS_MAX: usize = 4_096;
+/// Longest wait of a sidecar's request for a newer routing table.
+pub const LONG_POLL_MAX: Duration = Duration::from_secs(5);

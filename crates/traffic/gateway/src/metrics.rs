@@ -12,12 +12,14 @@ use prometheus_client::metrics::gauge::ConstGauge;
 use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 
+use crate::calls::Edges;
 use crate::counter::Counter;
 use crate::health::HealthRegistry;
 use crate::stats::{Counts, Histogram, LATENCY_BOUNDS, Shard, ThreadCounts};
 
 pub(crate) struct Metrics {
     pub(crate) counts: Arc<Counts>,
+    pub(crate) edges: Arc<Edges>,
     pub(crate) health: Arc<HealthRegistry>,
     pub(crate) table: watch::Receiver<Option<Arc<CompiledTable>>>,
 }
@@ -41,15 +43,29 @@ pub(crate) fn text(metrics: &Arc<Metrics>) -> Result<String, fmt::Error> {
 const NO_UNIT: &str = "none";
 const RESPONSE_CLASSES: [&str; 5] = ["1xx", "2xx", "3xx", "4xx", "5xx"];
 
-type PerUnit = Vec<(String, Vec<Arc<Shard>>)>;
+/// The labels of each series, with its shards.
+type Series = [(Vec<(&'static str, String)>, Vec<Arc<Shard>>)];
 
 impl Collector for Metrics {
     fn encode(&self, mut encoder: DescriptorEncoder) -> Result<(), fmt::Error> {
-        let mut units: PerUnit =
-            self.counts.all().into_iter().map(|(unit, counts)| (unit.to_string(), counts.shards)).collect();
         let unrouted = self.counts.threads.iter().map(|thread| thread.unrouted.clone()).collect();
-        units.push((NO_UNIT.to_owned(), unrouted));
-        requests(&mut encoder, &units)?;
+        let units = self.counts.all().into_iter().map(|(unit, counts)| (unit.to_string(), counts.shards));
+        let units: Vec<_> = units
+            .chain([(NO_UNIT.to_owned(), unrouted)])
+            .map(|(unit, shards)| (vec![("unit", unit)], shards))
+            .collect();
+        let labels = |values| ["caller", "service", "api"].into_iter().zip(values).collect();
+        let edges: Vec<_> = self
+            .edges
+            .all()
+            .into_iter()
+            .map(|(values, edge)| (labels(values), edge.shards.clone()))
+            .collect();
+        responses(&mut encoder, &units, "requests", "Completed requests by unit and status class.")?;
+        responses(&mut encoder, &edges, "calls", "Requests by caller, application, API and status class.")?;
+        durations(&mut encoder, &edges, "call_duration_seconds", "Time to the response head.", |s| {
+            &s.latency
+        })?;
         durations(&mut encoder, &units, "request_duration_seconds", "Time to the response head.", |s| {
             &s.latency
         })?;
@@ -64,36 +80,29 @@ fn sum(shards: &[Arc<Shard>], field: impl Fn(&Shard) -> u64) -> u64 {
     shards.iter().map(|shard| field(shard)).sum()
 }
 
-fn requests(encoder: &mut DescriptorEncoder, units: &PerUnit) -> fmt::Result {
-    let help = "Completed requests by unit and status class.";
-    let mut family = encoder.encode_descriptor("requests", help, None, MetricType::Counter)?;
-    for (unit, shards) in units {
-        for (class, name) in RESPONSE_CLASSES.iter().enumerate() {
+fn responses(encoder: &mut DescriptorEncoder, series: &Series, name: &str, help: &str) -> fmt::Result {
+    let mut family = encoder.encode_descriptor(name, help, None, MetricType::Counter)?;
+    for (labels, shards) in series {
+        for (class, name) in RESPONSE_CLASSES.into_iter().enumerate() {
             let total = sum(shards, |shard| shard.responses[class].get());
             if total > 0 {
-                let labels = [("unit", unit.as_str()), ("status", name)];
+                let labels = [&labels[..], &[("status", name.to_owned())]].concat();
                 ConstCounter::new(total).encode(family.encode_family(&labels)?)?;
             }
         }
-    }
-    let help = "Request retries.";
-    let mut family = encoder.encode_descriptor("retries", help, None, MetricType::Counter)?;
-    for (unit, shards) in units {
-        let labels = [("unit", unit.as_str())];
-        ConstCounter::new(sum(shards, |shard| shard.retries.get())).encode(family.encode_family(&labels)?)?;
     }
     Ok(())
 }
 
 fn durations(
     encoder: &mut DescriptorEncoder,
-    units: &PerUnit,
+    series: &Series,
     name: &str,
     help: &str,
     field: fn(&Shard) -> &Histogram,
 ) -> fmt::Result {
     let mut family = encoder.encode_descriptor(name, help, None, MetricType::Histogram)?;
-    for (unit, shards) in units {
+    for (labels, shards) in series {
         let buckets: Vec<(f64, u64)> = LATENCY_BOUNDS
             .iter()
             .enumerate()
@@ -101,10 +110,9 @@ fn durations(
             .collect();
         let count = buckets.iter().map(|(_, count)| count).sum();
         if count > 0 {
-            let labels = [("unit", unit.as_str())];
             let seconds = seconds(sum(shards, |shard| field(shard).sum_us.get()));
             family
-                .encode_family(&labels)?
+                .encode_family(labels)?
                 .encode_histogram::<[(&str, &str); 0]>(seconds, count, &buckets, None)?;
         }
     }
@@ -118,13 +126,19 @@ fn seconds(micros: u64) -> f64 {
 }
 
 impl Metrics {
-    fn holding(&self, encoder: &mut DescriptorEncoder, units: &PerUnit) -> fmt::Result {
+    fn holding(&self, encoder: &mut DescriptorEncoder, units: &Series) -> fmt::Result {
+        let mut family =
+            encoder.encode_descriptor("retries", "Request retries.", None, MetricType::Counter)?;
+        for (labels, shards) in units {
+            ConstCounter::new(sum(shards, |shard| shard.retries.get()))
+                .encode(family.encode_family(labels)?)?;
+        }
         let help = "Longest time a request was held.";
         let mut family =
             encoder.encode_descriptor("hold_duration_max_seconds", help, None, MetricType::Gauge)?;
-        for (unit, shards) in units {
+        for (labels, shards) in units {
             let longest = shards.iter().map(|shard| shard.hold_longest_us.get()).max().unwrap_or_default();
-            ConstGauge::new(seconds(longest)).encode(family.encode_family(&[("unit", unit.as_str())])?)?;
+            ConstGauge::new(seconds(longest)).encode(family.encode_family(labels)?)?;
         }
         let all = self.counts.all();
         let help = "Requests waiting for their unit.";

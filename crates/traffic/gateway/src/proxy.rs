@@ -4,7 +4,9 @@ use std::convert::Infallible;
 use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
-use dujiang_api::protocol::{HEADER_IDEMPOTENCY_KEY, HEADER_KEY_SCOPE, HEADER_WRITTEN, scoped_key};
+use dujiang_api::protocol::{
+    HEADER_CALLER, HEADER_IDEMPOTENCY_KEY, HEADER_KEY_SCOPE, HEADER_SERVICE, HEADER_WRITTEN, scoped_key,
+};
 use dujiang_api::{Code, Problem};
 use dujiang_routing::Target;
 use http::header::{self, HeaderValue};
@@ -20,10 +22,10 @@ use crate::limits::SLOW;
 use crate::payload::Payload;
 use crate::response_body::{ResponseBody, problem_response};
 use crate::response_journal::JournalEntry;
-use crate::sanitize::{Origin, ValidRequest};
+use crate::sanitize::{Origin, ValidRequest, line};
 use crate::trace::{self, TraceContext};
 use crate::worker::Worker;
-use crate::{cutover, problem};
+use crate::{cutover, grpc, problem};
 
 /// Initial buffer capacity for the upstream request head.
 const HEAD_BYTES_TYPICAL: usize = 640;
@@ -55,7 +57,7 @@ pub(crate) async fn serve(
         Err(rejection) => context.reject_unread(&problem::from_rejection(rejection), &body),
     };
     client.on_response();
-    if worker.is_stopping() {
+    if worker.is_stopping() && response.status() != StatusCode::SWITCHING_PROTOCOLS {
         response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
     }
     if !client.is_gateway() {
@@ -68,40 +70,101 @@ pub(crate) async fn serve(
 
 impl RequestContext<'_> {
     async fn handle(&mut self, request: &ValidRequest<'_>, body: Incoming) -> Response<ResponseBody> {
-        if let Err(problem) = self.route(request) {
-            return self.reject_unread(&problem, &body);
-        }
-        if self.client.is_external && is_internal_path(request.parts.uri.path()) {
-            let problem = Problem::new(Code::RouteUnknown, "This path is not served on the client port.");
-            return self.reject_unread(&problem, &body);
-        }
-        let limits = &self.worker.limits;
-        let payload =
-            Payload::read(body, &self.worker.budget, limits.body_bytes_max, limits.body_read_max).await;
-        let payload = match payload {
-            Ok(payload) => payload,
-            Err(error) => return self.bad_payload(error),
+        let route = match self.admit(request) {
+            Ok(route) => route,
+            Err(problem) => return self.reject_unread(&problem, &body),
         };
-        let mut outgoing = self.outgoing(request, payload);
-        match self.attempt(&mut outgoing).await {
+        let mut response = if request.is_grpc() {
+            Box::pin(self.forward_grpc(request, &route, body)).await
+        } else {
+            match Payload::read(
+                body,
+                &self.worker.budget,
+                self.body_bytes_max(),
+                self.worker.limits.body_read_max,
+            )
+            .await
+            {
+                Ok(payload) => self.forward(&mut self.outgoing(request, &route, payload)).await,
+                Err(error) => self.bad_payload(error),
+            }
+        };
+        if let Some(sunset) =
+            route.grant().and_then(|(grant, _)| HeaderValue::from_str(grant.sunset.as_ref()?).ok())
+        {
+            response.headers_mut().insert("sunset", sunset);
+        }
+        response
+    }
+
+    /// Routes the request, and applies the checks that are not repeated for a retry.
+    fn admit(&mut self, request: &ValidRequest<'_>) -> Result<Route, Problem> {
+        let route = self.route(request)?;
+        if (self.client.is_external || route.grant.is_some()) && is_internal_path(request.parts.uri.path()) {
+            return Err(Problem::new(Code::RouteUnknown, "This path is not served on the client port."));
+        }
+        if route.grant().is_some_and(|(grant, edge)| !edge.admit(grant.requests_per_second, self.started)) {
+            return Err(
+                Problem::new(Code::RateLimited, "Slow down, or request a higher limit.").with_retry_after(1)
+            );
+        }
+        Ok(route)
+    }
+
+    async fn forward(&mut self, outgoing: &mut UpstreamRequest<'_>) -> Response<ResponseBody> {
+        match self.attempt(outgoing).await {
             AttemptResult::Response(response) => response,
             // Boxed to keep this large, rarely used future out of the fast path.
             failed => Box::pin(self.retry(outgoing, failed)).await,
         }
     }
 
-    fn outgoing<'m>(&self, request: &'m ValidRequest<'m>, payload: Payload) -> UpstreamRequest<'m> {
+    async fn forward_grpc(
+        &mut self,
+        request: &ValidRequest<'_>,
+        route: &Route,
+        body: Incoming,
+    ) -> Response<ResponseBody> {
+        if !route.has_sidecars() {
+            return problem_response(&Problem::new(Code::RouteUnknown, "This path does not serve gRPC."));
+        }
+        let mut outgoing = self.outgoing(request, route, Payload::None);
+        let response = self.forward(&mut outgoing).await;
+        let Some(tunnel) = self.client.tunnel.take() else { return response };
+        match tokio::time::timeout(route.stream_idle_max(), grpc::call(tunnel, &outgoing.head, body)).await {
+            Ok(Ok(response)) => response,
+            Ok(Err(error)) => problem_response(&problem::unknown(&format!("The gRPC call failed: {error}."))),
+            Err(_) => problem_response(&problem::unknown("Timed out waiting for the upstream response.")),
+        }
+    }
+
+    fn outgoing<'m>(
+        &self,
+        request: &'m ValidRequest<'m>,
+        route: &Route,
+        payload: Payload,
+    ) -> UpstreamRequest<'m> {
         let origin = if self.client.is_gateway() {
             Origin::Gateway
         } else {
-            Origin::Client {
-                address: self.client.peer.ip().to_string(),
-                is_external: self.client.is_external,
-            }
+            let (address, is_external) = (self.client.peer.ip().to_string(), self.client.is_external);
+            Origin::Client { address, is_external, has_api_key: is_external && route.grant.is_some() }
         };
         let mut head = Vec::with_capacity(HEAD_BYTES_TYPICAL);
         request.write(&mut head, &origin, &self.trace);
-        UpstreamRequest { request, head_len: head.len(), head, payload, unknown: false }
+        let upgrade = request.upgrade(self.client.is_gateway()).filter(|_| matches!(payload, Payload::None));
+        let caller = route.grant().map(|(grant, _)| &grant.caller).or(self.client.application.get());
+        for (name, value) in [
+            (HEADER_SERVICE, route.application().map(|application| application.id.as_str())),
+            (HEADER_CALLER, caller.map(String::as_str)),
+            ("connection", upgrade.map(|_| "upgrade")),
+            ("upgrade", upgrade),
+        ] {
+            if let Some(value) = value {
+                line(&mut head, name.as_bytes(), value.as_bytes());
+            }
+        }
+        UpstreamRequest { request, head_len: head.len(), head, payload, upgrade, unknown: false }
     }
 
     /// Rejects a request whose body has not been read.
@@ -120,11 +183,23 @@ impl RequestContext<'_> {
         shard.record_response(status.as_u16(), duration);
         // Mesh requests are counted by the first gateway.
         if !self.client.is_gateway()
-            && let Some(Route { view, target: Target::Unit(unit) }) = &self.route
+            && let Some(Route { view, target: Target::Unit(unit), .. }) = &self.route
         {
             let epoch = view.compiled.units[*unit].epoch;
             shard.record_client_response(status.as_u16());
             shard.cutover.record_response(epoch, status.as_u16(), self.stats.held, cutover::wall_us);
+        }
+        let edge = self.route.as_ref().and_then(|route| {
+            let anonymous = || {
+                Some(
+                    &route.view.applications[route.application.filter(|_| self.client.is_external)?]
+                        .anonymous,
+                )
+            };
+            route.grant().map(|(_, edge)| edge).or_else(anonymous)
+        });
+        if let Some(edge) = edge {
+            edge.shard.record_response(status.as_u16(), duration);
         }
         self.journal(request, status);
         let Some(log) = &self.worker.log else { return };
@@ -167,7 +242,7 @@ impl RequestContext<'_> {
         let Some(journal) = self.worker.journal.as_ref().filter(|_| !self.client.is_gateway()) else {
             return;
         };
-        let Some(Route { view, target: Target::Unit(unit) }) = &self.route else { return };
+        let Some(Route { view, target: Target::Unit(unit), .. }) = &self.route else { return };
         if request.method.is_safe() {
             return;
         }

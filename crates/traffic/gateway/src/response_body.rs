@@ -10,7 +10,7 @@ use dujiang_api::Problem;
 use dujiang_api::error::PROBLEM_MEDIA_TYPE;
 use http::header::{self, HeaderValue};
 use http::{Response, StatusCode};
-use hyper::body::{Body, Frame, SizeHint};
+use hyper::body::{Body, Frame, Incoming, SizeHint};
 
 use crate::chunked::{ChunkedDecoder, DecodeStep};
 use crate::downstream::ClientState;
@@ -25,6 +25,8 @@ pub(crate) struct ResponseBody(Inner);
 enum Inner {
     Buffered(Bytes),
     Stream(Box<StreamedResponse>),
+    /// With trailers.
+    Http2(Incoming),
 }
 
 /// A response body streamed from the upstream connection.
@@ -49,10 +51,14 @@ impl ResponseBody {
         Self(Inner::Buffered(bytes))
     }
 
+    pub(crate) fn from_http2(body: Incoming) -> Self {
+        Self(Inner::Http2(body))
+    }
+
     pub(crate) fn as_buffered(&self) -> Option<&Bytes> {
         match &self.0 {
             Inner::Buffered(bytes) => Some(bytes),
-            Inner::Stream(_) => None,
+            Inner::Stream(_) | Inner::Http2(_) => None,
         }
     }
 
@@ -148,6 +154,9 @@ impl Body for ResponseBody {
         let frame = match &mut self.0 {
             Inner::Buffered(bytes) if bytes.is_empty() => None,
             Inner::Buffered(bytes) => Some(Ok(Frame::data(std::mem::take(bytes)))),
+            Inner::Http2(body) => {
+                ready!(Pin::new(body).poll_frame(cx)).map(|frame| frame.map_err(io::Error::other))
+            }
             Inner::Stream(stream) => {
                 let data = ready!(stream.poll_data(cx));
                 if matches!(stream.remaining, Remaining::Nothing) {
@@ -168,6 +177,7 @@ impl Body for ResponseBody {
     fn is_end_stream(&self) -> bool {
         match &self.0 {
             Inner::Buffered(bytes) => bytes.is_empty(),
+            Inner::Http2(body) => body.is_end_stream(),
             Inner::Stream(stream) => matches!(stream.remaining, Remaining::Nothing),
         }
     }
@@ -175,6 +185,7 @@ impl Body for ResponseBody {
     fn size_hint(&self) -> SizeHint {
         match &self.0 {
             Inner::Buffered(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Inner::Http2(body) => body.size_hint(),
             Inner::Stream(stream) => match stream.remaining {
                 Remaining::Bytes(remaining) => SizeHint::with_exact(remaining),
                 Remaining::Nothing => SizeHint::with_exact(0),

@@ -38,8 +38,6 @@ pub(crate) enum ResponseError {
     TooLarge,
     #[error("the response length is ambiguous")]
     Framing,
-    #[error("unexpected protocol upgrade")]
-    Switching,
 }
 
 /// Consumes the final response head from `input`, skipping 1xx responses. Returns `None` if it is incomplete.
@@ -70,10 +68,7 @@ pub(crate) fn take_head(
         }
         let status = parsed.code.and_then(|code| StatusCode::from_u16(code).ok());
         let status = status.ok_or(ResponseError::Malformed)?;
-        if status == StatusCode::SWITCHING_PROTOCOLS {
-            return Err(ResponseError::Switching);
-        }
-        if !status.is_informational() {
+        if !status.is_informational() || status == StatusCode::SWITCHING_PROTOCOLS {
             let minor = parsed.version.unwrap_or_default();
             return sanitize(status, minor, method, &head, parsed.headers).map(Some);
         }
@@ -113,8 +108,7 @@ fn sanitize(
     for name in connection.iter().flat_map(|value| nominated(value)) {
         headers.remove(name);
     }
-    let bodiless =
-        *method == Method::HEAD || status == StatusCode::NO_CONTENT || status == StatusCode::NOT_MODIFIED;
+    let bodiless = *method == Method::HEAD || matches!(status.as_u16(), 101 | 204 | 304);
     let framing = match (bodiless, framing_headers.chunked, framing_headers.length) {
         (true, ..) => {
             if let (Some(length), true) = (framing_headers.length, status != StatusCode::NO_CONTENT) {
@@ -193,7 +187,7 @@ mod tests {
         let text = "HTTP/1.1 100 Continue\r\n\r\nHTTP/1.1 103 Early Hints\r\nlink: x\r\n\r\nHTTP/1.1 204 No Content\r\n\r\n";
         assert_eq!(take(text, &Method::POST).unwrap().unwrap().status, StatusCode::NO_CONTENT);
         let switching = "HTTP/1.1 101 Switching Protocols\r\nupgrade: x\r\n\r\n";
-        assert_eq!(take(switching, &Method::GET).unwrap_err(), ResponseError::Switching);
+        assert_eq!(take(switching, &Method::GET).unwrap().unwrap().status, StatusCode::SWITCHING_PROTOCOLS);
     }
 
     #[test]
@@ -245,6 +239,19 @@ mod tests {
         let head =
             take("HTTP/1.1 204 No Content\r\ncontent-length: 0\r\n\r\n", &Method::GET).unwrap().unwrap();
         assert!(head.headers.is_empty());
+    }
+
+    proptest::proptest! {
+        #[test]
+        fn accepted_head_has_no_framing_header(
+            lines in "((content-length|transfer-encoding|connection|upgrade|x)[: ]{1,2}(chunked|close|[-+0-9,\\x00é]{0,3})(\r\n|\n|\r)){0,4}",
+            status in "(101|103|200|500|20)",
+        ) {
+            if let Ok(Some(head)) = take(&format!("HTTP/1.1 {status} x\r\n{lines}\r\n"), &Method::GET) {
+                proptest::prop_assert!(!head.headers.keys().any(is_hop_by_hop));
+                proptest::prop_assert!(head.framing == Framing::None || !head.headers.contains_key(header::CONTENT_LENGTH));
+            }
+        }
     }
 
     #[test]

@@ -4,7 +4,10 @@
 //! remaining ambiguities and re-serializes the request, so the client's framing never reaches an instance.
 
 use dujiang_api::Code;
-use dujiang_api::protocol::{HEADER_EPOCH, HEADER_HOP, HEADER_IDEMPOTENCY_KEY, HEADER_UNIT};
+use dujiang_api::protocol::{
+    HEADER_API_KEY, HEADER_CALLER, HEADER_EPOCH, HEADER_HOP, HEADER_IDEMPOTENCY_KEY, HEADER_SERVICE,
+    HEADER_UNIT, UPGRADE_TUNNEL,
+};
 use dujiang_routing::{HeaderText, Rejection};
 use http::header::{self, HeaderMap, HeaderName};
 use http::{Method, Version, request};
@@ -91,6 +94,36 @@ impl<'r> ValidRequest<'r> {
         matches!(self.parts.method, Method::GET | Method::HEAD | Method::OPTIONS)
     }
 
+    /// The text of a header that occurs once.
+    pub(crate) fn text(&self, name: &str) -> Option<&'r str> {
+        let HeaderText::One(value) = self.header(name) else { return None };
+        std::str::from_utf8(value).ok()
+    }
+
+    pub(crate) fn is_grpc(&self) -> bool {
+        self.parts.version == Version::HTTP_2
+            && self
+                .text("content-type")
+                .is_some_and(|it| it == "application/grpc" || it.starts_with("application/grpc+"))
+    }
+
+    /// The protocol to which the upstream connection is to switch. A raw tunnel bypasses routing, so only a gateway
+    /// may request one.
+    pub(crate) fn upgrade(&self, is_from_gateway: bool) -> Option<&'static str> {
+        if self.is_grpc() {
+            return Some(UPGRADE_TUNNEL);
+        }
+        if self.parts.version != Version::HTTP_11 || !self.nominated.contains(&header::UPGRADE) {
+            return None;
+        }
+        match self.parts.headers.get(header::UPGRADE)?.as_bytes() {
+            protocol if protocol.eq_ignore_ascii_case(b"websocket") && self.parts.method == Method::GET => {
+                Some("websocket")
+            }
+            protocol => (is_from_gateway && protocol == UPGRADE_TUNNEL.as_bytes()).then_some(UPGRADE_TUNNEL),
+        }
+    }
+
     /// Writes the request line and end-to-end headers. Each attempt appends unit, epoch, hop, length and the
     /// empty line.
     pub(crate) fn write(&self, out: &mut Vec<u8>, origin: &Origin, trace: &TraceContext) {
@@ -123,9 +156,10 @@ impl<'r> ValidRequest<'r> {
             return true;
         }
         let text = name.as_str();
-        let reserved = matches!(text, HEADER_UNIT | HEADER_EPOCH | HEADER_HOP | TRACEPARENT)
+        let reserved = matches!(text, HEADER_UNIT | HEADER_EPOCH | HEADER_HOP | HEADER_SERVICE | TRACEPARENT)
             || text == "tracestate" && !trace.is_remote
-            || matches!(origin, Origin::Client { .. }) && is_proxy_header(text)
+            || matches!(origin, Origin::Client { .. }) && (is_proxy_header(text) || text == HEADER_CALLER)
+            || matches!(origin, Origin::Client { has_api_key: true, .. }) && text == HEADER_API_KEY
             || matches!(origin, Origin::Client { is_external: true, .. }) && text.starts_with("dujiang-");
         reserved || self.nominated.contains(name)
     }
@@ -139,12 +173,14 @@ pub(crate) enum Origin {
         address: String,
         /// True on the client port, where all `dujiang-` headers are dropped as well.
         is_external: bool,
+        /// True if the gateway has checked its API key, which the application must not see.
+        has_api_key: bool,
     },
     /// Another gateway, which has already set `X-Forwarded-For`.
     Gateway,
 }
 
-fn line(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
+pub(crate) fn line(out: &mut Vec<u8>, name: &[u8], value: &[u8]) {
     out.extend_from_slice(name);
     out.extend_from_slice(b": ");
     out.extend_from_slice(value);

@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 use bytes::BytesMut;
 use dujiang_pki::{Connector, connect_uds};
 use http::Method;
-use tokio::io::{AsyncReadExt, AsyncWrite};
+use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
@@ -132,6 +132,12 @@ impl Connection {
             Either::Right(Either::Right(stream)) => stream.try_read(&mut [0]),
         };
         matches!(read, Err(error) if error.kind() == io::ErrorKind::WouldBlock)
+    }
+
+    /// The raw byte stream after a protocol switch.
+    pub(crate) fn into_stream(self) -> impl AsyncRead + AsyncWrite + Unpin {
+        let (reader, writer) = tokio::io::split(self.transport);
+        tokio::io::join(io::Cursor::new(self.buffer).chain(reader), writer)
     }
 
     /// Reads into the buffer. Returns 0 at EOF.

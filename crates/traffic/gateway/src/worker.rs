@@ -11,11 +11,12 @@ use std::time::Instant;
 use dujiang_api::protocol::{HEADER_EPOCH, HEADER_UNIT};
 use dujiang_api::rate_limit::RateLimiter;
 use dujiang_pki::{Acceptor, Connector, PublicAcceptor};
+use dujiang_routing::Destination;
 use dujiang_routing::decision::CompiledTable;
-use dujiang_routing::{Destination, Rejection, Target};
 use tokio::sync::{Notify, watch};
 
 use crate::access_log::AccessLogQueue;
+use crate::calls::{ANONYMOUS, EdgeView, Edges};
 use crate::cutover;
 use crate::downstream::{ClientState, Clock};
 use crate::health::HealthRegistry;
@@ -23,7 +24,6 @@ use crate::limits::{DRAIN_MAX, ROUTINE_LOG_RATE, SAMPLE_RATE, TICK};
 use crate::options::Limits;
 use crate::payload::BufferBudget;
 use crate::response_journal::JournalQueue;
-use crate::sanitize::ValidRequest;
 use crate::stats::{Counts, HoldQueue, InFlight, Shard, ThreadCounts};
 use crate::upstream::Upstream;
 
@@ -37,6 +37,7 @@ pub(crate) struct WorkerConfig {
     pub(crate) table: watch::Receiver<Option<Arc<CompiledTable>>>,
     pub(crate) stop: watch::Receiver<bool>,
     pub(crate) counts: Arc<Counts>,
+    pub(crate) edges: Arc<Edges>,
     pub(crate) health: Arc<HealthRegistry>,
     pub(crate) log: Option<AccessLogQueue>,
     pub(crate) journal: Option<JournalQueue>,
@@ -75,6 +76,7 @@ pub(crate) struct Worker {
     number: usize,
     connections_max: usize,
     all_counts: Arc<Counts>,
+    edges: Arc<Edges>,
     health: Arc<HealthRegistry>,
     targets: RefCell<HashMap<(SocketAddr, UpstreamKind), Rc<Upstream>>>,
     clients: RefCell<HashMap<u64, Rc<ClientState>>>,
@@ -113,6 +115,12 @@ pub(crate) struct UnitView {
 pub(crate) struct ApplicationView {
     instances: Vec<Rc<Upstream>>,
     next: Cell<usize>,
+    /// Gateways of other hosts with instances, nearest first.
+    pub(crate) fallbacks: Vec<Rc<Upstream>>,
+    /// The edge of clients without an identity.
+    pub(crate) anonymous: EdgeView,
+    /// The edge of each grant.
+    pub(crate) grants: Vec<EdgeView>,
 }
 
 impl ApplicationView {
@@ -122,12 +130,6 @@ impl ApplicationView {
         self.next.set(first.wrapping_add(1));
         let count = self.instances.len();
         (0..count).map(move |step| &self.instances[first.wrapping_add(step) % count])
-    }
-}
-
-impl View {
-    pub(crate) fn target(&self, request: &ValidRequest<'_>) -> Result<Target, Rejection> {
-        self.compiled.target(request.path, |name| request.header(name))
     }
 }
 
@@ -152,6 +154,7 @@ impl Worker {
             view: RefCell::default(),
             number: config.number,
             all_counts: config.counts,
+            edges: config.edges,
             health: config.health,
             targets: RefCell::default(),
             clients: RefCell::default(),
@@ -226,6 +229,7 @@ impl Worker {
             UnitView { shard, waiting: counts.waiting, headers: identity.into_bytes(), mesh }
         });
         let units = units.collect();
+        let edge = |labels: [&str; 3]| self.edges.view(labels, self.number, self.all_counts.threads.len());
         let applications = compiled.applications.iter().map(|application| ApplicationView {
             instances: application
                 .instances
@@ -233,6 +237,17 @@ impl Worker {
                 .map(|address| self.upstream(*address, UpstreamKind::Instance))
                 .collect(),
             next: Cell::new(self.number),
+            fallbacks: application
+                .fallbacks
+                .iter()
+                .map(|address| self.upstream(*address, UpstreamKind::Gateway))
+                .collect(),
+            anonymous: edge([ANONYMOUS, application.id.as_str(), ""]),
+            grants: application
+                .grants
+                .iter()
+                .map(|it| edge([&it.caller, application.id.as_str(), &it.api]))
+                .collect(),
         });
         let applications = applications.collect();
         let backends =
@@ -252,7 +267,7 @@ impl Worker {
         targets.entry((address, kind)).or_insert_with(make).clone()
     }
 
-    /// Tracks a new client connection until the guard is dropped.
+    /// Tracks a new client connection or HTTP/2 stream until the guard is dropped.
     pub(crate) fn register(
         self: &Rc<Self>,
         peer: SocketAddr,
@@ -262,8 +277,12 @@ impl Worker {
         self.next_client_id.set(number + 1);
         let client = Rc::new(ClientState::new(peer, !is_mesh, &self.clock));
         self.clients.borrow_mut().insert(number, client.clone());
-        self.counts.connections_total.add(1);
         (client, ConnectionGuard { worker: self.clone(), number })
+    }
+
+    /// Whether another HTTP/2 stream may be registered. Streams may double the connection limit.
+    pub(crate) fn has_room_for_stream(&self) -> bool {
+        self.clients.borrow().len() < 2 * self.connections_max
     }
 
     /// Enforces connection timeouts; called every tick.

@@ -2,6 +2,7 @@
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 const LOG_BYTES_MAX: u64 = 16 << 20;
@@ -9,6 +10,17 @@ const LOG_BYTES_MAX: u64 = 16 << 20;
 /// Opens in append mode, which tolerates several writers and truncation.
 pub(super) fn open(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).append(true).open(path)
+}
+
+/// The last lines of a log, within its last 2 KiB; empty if it is unreadable.
+pub fn tail(path: &Path) -> String {
+    let mut bytes = [0; 2 << 10];
+    let length = File::open(path)
+        .and_then(|file| file.read_at(&mut bytes, file.metadata()?.len().saturating_sub(2 << 10)))
+        .unwrap_or(0);
+    let text = String::from_utf8_lossy(&bytes[..length]);
+    let lines: Vec<&str> = text.lines().collect();
+    lines[lines.len().saturating_sub(6)..].join("\n")
 }
 
 /// Rotates a log above 16 MiB to `.1` by copy and truncate. Lines written between the two steps are lost.

@@ -5,5 +5,5 @@ mod log;
 mod supervisor;
 
 pub use handle::{ENV_RECORD, Exit, Priority, Process, ProcessError, Record, Spec};
-pub use log::rotate;
+pub use log::{rotate, tail};
 pub use supervisor::{ProcessSupervisor, Status};

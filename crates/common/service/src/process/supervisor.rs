@@ -32,6 +32,8 @@ pub struct Status {
     pub starts: u32,
     /// What it is doing, or why it is not ready.
     pub note: String,
+    /// Why it last exited or could not start. Cleared when it is ready.
+    pub failure: Option<String>,
 }
 
 /// Keeps one process running. Dropping the supervisor leaves the process running for later adoption.
@@ -157,8 +159,7 @@ impl Worker {
             Err(error) => {
                 tracing::error!(process = self.spec.name, %error, source = %error.source, "cannot start a process");
                 let note = format!("{error}: {}", error.source);
-                self.status
-                    .send_modify(|status| (status.pid, status.ready, status.note) = (None, false, note));
+                self.record_failure(note);
                 None
             }
         }
@@ -180,8 +181,18 @@ impl Worker {
         if started.elapsed() >= BACKOFF_RESET {
             self.backoff = BACKOFF_MIN;
         }
-        self.status
-            .send_modify(|status| (status.pid, status.ready, status.note) = (None, false, exit.to_string()));
+        self.record_failure(exit.to_string());
+    }
+
+    fn record_failure(&self, note: String) {
+        let starts = self.status.borrow().starts;
+        self.status.send_replace(Status {
+            pid: None,
+            ready: false,
+            starts,
+            failure: Some(note.clone()),
+            note,
+        });
     }
 
     /// Probes readiness once, then waits for the probe interval.
@@ -198,6 +209,7 @@ impl Worker {
         self.status.send_if_modified(|status| {
             let changed = status.ready != ready || status.note != note;
             (status.ready, status.note) = (ready, note);
+            status.failure.take_if(|_| ready);
             changed
         });
         sleep(if ready { PROBE_INTERVAL } else { STARTUP_PROBE_INTERVAL }).await;

@@ -1,14 +1,16 @@
 //! `/v1/identities` and `/v1/keyring`: give an agent the certificates and database passwords of its own host.
 
+use std::collections::BTreeSet;
+
 use axum::extract::{Extension, State};
-use dujiang_api::dns::DnsSpec;
 use dujiang_api::host::HostSpec;
-use dujiang_api::protocol::{Certificate, CertificatesReply, CertificatesRequest, HostKeys};
+use dujiang_api::protocol::{Certificate, CertificatesReply, CertificatesRequest, HostKeys, Secret};
 use dujiang_api::{AppId, Code, HostId};
 use dujiang_pki::{Keyring, Peer, Role, SpiffeId};
 
 use crate::body::Json;
 use crate::error::{ApiError, ApiResult};
+use crate::revocation::removed_hosts;
 use crate::state::App;
 
 /// Maximum number of certificates per request.
@@ -26,7 +28,7 @@ pub(super) async fn issue(
         return Err(ApiError::invalid(format!("requests: at most {REQUESTS_MAX}")));
     }
     let (_, host) = host_of(&app, &peer)?;
-    let mut certificates = Vec::new();
+    let (mut certificates, removed) = (Vec::new(), removed_hosts(&app).await?);
     for (number, request) in body.requests.iter().enumerate() {
         let name: SpiffeId = request.name.parse().map_err(|error| ApiError::invalid(format!("{error}")))?;
         authorize(&app, &peer, &host, &name)?;
@@ -38,7 +40,12 @@ pub(super) async fn issue(
         let certificate =
             signed.map_err(|error| ApiError::invalid(format!("requests[{number}].request: {error}")))?;
         tracing::info!(%name, by = %peer.name, "certificate issued");
-        certificates.push(Certificate { certificate, ca_certificate: ca.certificate().to_owned() });
+        let revocation_list = ca.revocation_list(&name, &removed).map_err(ApiError::internal)?;
+        certificates.push(Certificate {
+            certificate,
+            ca_certificate: ca.certificate().to_owned(),
+            revocation_list,
+        });
     }
     Ok(axum::Json(CertificatesReply { certificates }))
 }
@@ -49,19 +56,36 @@ fn dns_names(app: &App, name: &SpiffeId) -> Vec<String> {
         return Vec::new();
     }
     let cache = app.cache();
-    cache.applications.values().flat_map(|record| &record.spec.dns).flat_map(DnsSpec::host_names).collect()
+    let apis = cache.apis.values().filter_map(|api| api.spec.hostname.clone());
+    let names: BTreeSet<String> =
+        cache.applications.values().flat_map(|it| it.spec.dns_names()).chain(apis).collect();
+    names.into_iter().collect()
 }
 
-/// Returns the passwords of the units with a replica on the calling agent's host.
+/// Returns the passwords of the units with a replica on the calling agent's host, and those that its sidecars need.
 #[utoipa::path(get, path = "/v1/keyring", tag = "identities", responses((status = 200, body = HostKeys)))]
 pub(super) async fn keyring(
     State(app): State<App>,
     Extension(peer): Extension<Peer>,
 ) -> ApiResult<axum::Json<HostKeys>> {
-    let ((host, _), cache) = (host_of(&app, &peer)?, app.cache());
+    let ((host, spec), cache) = (host_of(&app, &peer)?, app.cache());
     let local = cache.units.iter().filter(|(_, unit)| unit.status.placement_on(&host).is_some());
     let master = Keyring::new(app.trust.secret.0.as_bytes());
-    Ok(axum::Json(master.export(local.map(|(name, unit)| (name, &unit.spec.application)))))
+    let mut keys = master.export(local.map(|(name, unit)| (name, &unit.spec.application)));
+    for (name, unit) in &cache.units {
+        let role = unit.spec.application.as_str();
+        if cache.applications.get(&unit.spec.application).is_some_and(|it| it.spec.has_sidecars_in(&spec.dc))
+        {
+            keys.passwords
+                .entry(name.clone())
+                .or_default()
+                .insert(role.to_owned(), Secret(master.password(name, role)));
+        }
+    }
+    for (name, _) in cache.applications.iter().filter(|(_, it)| it.spec.data_centers.contains(&spec.dc)) {
+        keys.application_keys.extend(master.application_key(name).map(|key| (name.clone(), key.0)));
+    }
+    Ok(axum::Json(keys))
 }
 
 /// The existing host to which the peer's certificate belongs.

@@ -91,7 +91,11 @@ pub(super) async fn create(
         app.commit(txn).await?;
     }
     tracing::warn!(token = token.id, host = %token.host, by = token.created_by, %expires_at, "join token created");
-    let certificate = Certificate { certificate, ca_certificate: ca.certificate().to_owned() };
+    let certificate = Certificate {
+        certificate,
+        ca_certificate: ca.certificate().to_owned(),
+        revocation_list: String::new(),
+    };
     Ok((StatusCode::CREATED, axum::Json(JoinTokenResponse { token, certificate, control })).into_response())
 }
 
@@ -170,7 +174,11 @@ pub(super) async fn join(
     tracing::warn!(token = id, %agent, again = usage == Usage::Repeated, "host joined");
     let cache = app.cache();
     Ok(axum::Json(JoinReply {
-        certificate: Certificate { certificate, ca_certificate: ca.certificate().to_owned() },
+        certificate: Certificate {
+            certificate,
+            ca_certificate: ca.certificate().to_owned(),
+            revocation_list: String::new(),
+        },
         members: cache.control_hosts().map(|member| (member.dc.clone(), member.address)).collect(),
         files: if host.spec.control { app.trust.control_files.clone() } else { BTreeMap::new() },
         host: host.spec,

@@ -246,7 +246,7 @@ async fn reads_only_related_kinds() {
     server.put(PATH, &queue(1, &json!({}))).await;
     assert_eq!(listed(), ["applications/"]);
     server.put("/v1/applications/shop", &application()).await;
-    assert_eq!(listed(), ["datacenters/", "applications/", "units/"]);
+    assert_eq!(listed(), ["datacenters/", "applications/", "units/", "apis/"]);
     Reader::open(server.request(Method::GET, "/v1/watch?kinds=queues,units")).await;
     assert_eq!(listed(), ["queues/", "units/"]);
     assert_eq!(send(&server, Method::DELETE, PATH).await.status(), 204);

@@ -155,6 +155,7 @@ impl TestServer {
         let store = Arc::new(RecordingStore(self.open_store().await, Arc::clone(&self.listed_prefixes)));
         let mut extensions = dujiang_failover::extensions(signing());
         dujiang_cloud::register(&mut extensions, ENGINE_IDENTITY.clone());
+        dujiang_applications::register(&mut extensions);
         dujiang_billing::register(&mut extensions);
         (self.extend)(&mut extensions);
         let (ca, store_ca) = (self.ca.ca(), self.store_ca.ca());
@@ -338,7 +339,7 @@ pub(crate) fn host(dc: &str, address: &str, control: bool) -> Value {
 }
 
 pub(crate) fn application() -> Value {
-    json!({"spec": {"command": "shop", "data_centers": ["a", "b", "c"], "instances": 1, "port": 9000,
+    json!({"spec": {"command": "shop", "sdk": true, "data_centers": ["a", "b", "c"], "instances": 1, "port": 9000,
         "routes": [{"prefix": "/v1/orders/", "key": {"in": "segment", "form": {"numeric": {"length": 18}}}}]}})
 }
 

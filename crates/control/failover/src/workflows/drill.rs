@@ -55,7 +55,10 @@ impl Workflow for DrillWorkflow {
         // Concurrent drills would measure each other's faults.
         let mut drills = ctx.active.iter().filter(|other| other.spec.is::<Drill>());
         if let Some(other) = drills.find(|other| other.status.state != OperationState::Awaiting) {
-            return Err(rejected(format!("another drill is in progress: {}", other.name())));
+            return Err(rejected(format!(
+                "another drill is in progress; if it was interrupted, run `dujiang operation cancel {}`",
+                other.name()
+            )));
         }
         let access = ctx.app.policies.spec();
         let needs_approval = if params.moves.is_some() { access.approve_moves } else { access.production };

@@ -50,7 +50,7 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         Action::ReportsRead => !role.is_tenant_role() && role != Role::ApplicationTeam,
         Action::DatabasesRead => matches!(role, Role::Operator | Role::Auditor),
         Action::LogsRead => matches!(role, Role::Operator | Role::ApplicationTeam | Role::Auditor),
-        Action::ResourcesWrite | Action::ResourcesDelete => {
+        Action::ResourcesWrite | Action::ResourcesDelete | Action::ApplicationsRun => {
             role == Role::Administrator || role == Role::ApplicationTeam && kind == "applications"
         }
         Action::TokensWrite

@@ -7,22 +7,30 @@ use crate::auth::AuthSpec;
 use crate::dns::DnsSpec;
 use crate::hooks::HooksSpec;
 use crate::host::HostSpec;
-use crate::platform::{Application, ApplicationSpec, DataCenterSpec, Empty, KeyForm, KeySource, RouteRule};
+use crate::instances::{
+    ApplicationStatus, DataCenterInstances, INSTANCES_MAX, InstanceRevision, InstanceSet,
+};
+use crate::platform::{
+    ANY_HOST, Application, ApplicationSpec, DataCenterSpec, KeyForm, KeySource, RouteRule,
+};
+use crate::publication::{ApiSpec, check_hostname};
 use crate::telemetry::Slo;
 use crate::unit::UnitSpec;
 use crate::validation::{join, suggestion};
 use crate::{AccessClass, FieldErrors, Kind, Reference, ResourceSet};
 
-/// Instances per host; bounds the routing table.
-const INSTANCES_MAX: u64 = 64;
+/// A template is passed in one environment variable, which Linux limits to 128 KiB.
+const TEMPLATE_BYTES_MAX: usize = 96 << 10;
 /// Bounds the gateway's work per request.
 const ROUTES_MAX: usize = 64;
 /// An application's name is also that of its database, role and process. PostgreSQL and the platform use these.
 const RESERVED_NAMES: &str = "agent all control dujiang gateway guard none postgres prometheus public replication \
     samegroup samerole sameuser telemetry template0 template1";
+/// An instance is named `APPLICATION-NUMBER`, and must not take the record or the log of a process named `PREFIX-NAME`.
+const RESERVED_PREFIXES: [&str; 4] = ["agent-", "dujiang-", "guard-", "postgres-"];
 
 impl Kind for ApplicationSpec {
-    type Status = Empty;
+    type Status = ApplicationStatus;
 
     const KIND: &'static str = "Application";
     const PLURAL: &'static str = "applications";
@@ -32,29 +40,57 @@ impl Kind for ApplicationSpec {
         ("Data centers", "/spec/data_centers"),
         ("Instances", "/spec/instances"),
         ("Port", "/spec/port"),
+        ("Updated", "/status/conditions/0/status"),
     ];
-    const RELATED: &'static [&'static str] = &[DataCenterSpec::PLURAL, Self::PLURAL, UnitSpec::PLURAL];
+    const RELATED: &'static [&'static str] =
+        &[DataCenterSpec::PLURAL, Self::PLURAL, UnitSpec::PLURAL, ApiSpec::PLURAL];
     const ACCESS: AccessClass = AccessClass::Workload;
     // These run code as the platform's user, who can read the CA key, or determine which tokens are issued and accepted.
-    const PRIVILEGED_FIELDS: &'static [&'static str] =
-        &["command", "args", "env", "auth", "hooks", "reports"];
+    const PRIVILEGED_FIELDS: &'static [&'static str] = &["sdk", "auth", "hooks", "reports", "dns"];
     const DELETABLE_IF_CORRUPT: bool = true;
 
-    fn initial_status(&self, _now: Timestamp) -> Empty {
-        Empty {}
+    fn initial_status(&self, _now: Timestamp) -> ApplicationStatus {
+        let instances = DataCenterInstances { serving: InstanceSet { revision: 1, first: 0 }, idle: None };
+        ApplicationStatus {
+            revisions: vec![InstanceRevision { number: 1, template: self.template() }],
+            data_centers: self.data_centers.iter().map(|dc| (dc.clone(), instances)).collect(),
+            ..ApplicationStatus::default()
+        }
     }
 
     fn validate(
         new: &Application,
-        _old: Option<&Application>,
+        old: Option<&Application>,
         others: &ResourceSet,
         errors: &mut FieldErrors,
     ) {
         let (name, spec) = (new.name(), &new.spec);
         if RESERVED_NAMES.split(' ').any(|reserved| reserved == name) {
-            errors.add("metadata.name", format!("`{name}` is a reserved name; use for example `{name}-app`"));
+            errors.add("metadata.name", format!("`{name}` is a reserved name; use for example `my-{name}`"));
         }
+        if let Some(prefix) = RESERVED_PREFIXES.iter().find(|prefix| name.starts_with(**prefix)) {
+            errors.add(
+                "metadata.name",
+                format!("the prefix `{prefix}` is reserved for the platform's processes"),
+            );
+        }
+        let is_taken =
+            others.get::<UnitSpec>(name).is_some_and(|unit| unit.spec.application.as_str() != name);
+        errors.require(
+            !(spec.database && is_taken),
+            "spec.database",
+            format!("another application has a unit named {name}"),
+        );
         validate_command(spec, errors);
+        validate_sidecar_fields(spec, errors);
+        errors.require(old.is_none_or(|old| old.spec.sdk == spec.sdk), "spec.sdk", "cannot change");
+        errors.require(
+            old.is_none_or(|old| old.spec.environment == spec.environment),
+            "spec.environment",
+            "cannot change",
+        );
+        validate_resources(spec, others, errors);
+        validate_hostnames(new, others, errors);
         validate_routes(&spec.routes, errors);
         errors.nested("spec.auth", spec.auth.iter().flat_map(AuthSpec::validate));
         errors.nested("spec.hooks", spec.hooks.iter().flat_map(HooksSpec::validate));
@@ -71,8 +107,8 @@ impl Kind for ApplicationSpec {
             errors.add("spec.slo.threshold_ms", message);
         }
         errors.require(!spec.data_centers.is_empty(), "spec.data_centers", "must not be empty");
-        errors.range("spec.instances", spec.instances, 1..=INSTANCES_MAX);
-        errors.range("spec.port", spec.port, 1024..=u64::from(u16::MAX - spec.instances));
+        errors.range("spec.instances", spec.instances, 1..=INSTANCES_MAX.into());
+        errors.range("spec.port", spec.port, 1024..=u64::from(u16::MAX - 2 * INSTANCES_MAX - 1));
         validate_ports(spec, others, errors);
         for unit in others.list::<UnitSpec>().iter().filter(|unit| unit.spec.application.as_str() == name) {
             let missing = join(unit.spec.replicas.difference(&spec.data_centers));
@@ -144,10 +180,105 @@ fn validate_command(spec: &ApplicationSpec, errors: &mut FieldErrors) {
     }
 }
 
+fn validate_sidecar_fields(spec: &ApplicationSpec, errors: &mut FieldErrors) {
+    for (field, is_set) in [
+        ("spec.files", !spec.files.is_empty()),
+        ("spec.probe", spec.probe.is_some()),
+        ("spec.memory_mib", spec.memory_mib.is_some() && spec.image.is_none()),
+        ("spec.services", !spec.services.is_empty()),
+        ("spec.cache", spec.cache.is_some()),
+        ("spec.jobs", !spec.jobs.is_empty()),
+        ("spec.autoscale", spec.autoscale.is_some()),
+    ] {
+        errors.require(!(spec.sdk && is_set), field, "does not apply to an application on the SDK");
+    }
+    for path in spec.files.keys() {
+        let is_inside = !path.contains('\0') && path.split('/').all(|part| !matches!(part, "" | "." | ".."));
+        errors.require(
+            is_inside,
+            "spec.files",
+            format!("{path:?} is not a relative path without `.` and `..`"),
+        );
+    }
+    let is_path = |path: &String| path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic());
+    errors.require(
+        spec.probe.as_ref().is_none_or(is_path),
+        "spec.probe",
+        "must be a URL path, such as /health",
+    );
+    errors.length("spec.services", spec.services.len(), 0..=ROUTES_MAX);
+    errors.length("spec.jobs", spec.jobs.len(), 0..=ROUTES_MAX);
+    for (index, job) in spec.jobs.iter().enumerate().take(ROUTES_MAX) {
+        let is_unique = spec.jobs[..index].iter().all(|other| other.path != job.path);
+        errors.require(
+            is_path(&job.path) && is_unique,
+            &format!("spec.jobs[{index}].path"),
+            "must be a URL path of its own",
+        );
+        errors
+            .check(&format!("spec.jobs[{index}].schedule"), job.next_after(Timestamp::UNIX_EPOCH).map(drop));
+    }
+    errors.require(
+        serde_json::json!(spec.template()).to_string().len() <= TEMPLATE_BYTES_MAX,
+        "spec",
+        "args, env and files exceed 96 KiB; install larger programs on the hosts",
+    );
+}
+
+fn validate_resources(spec: &ApplicationSpec, others: &ResourceSet, errors: &mut FieldErrors) {
+    for (field, value, min) in [
+        ("spec.memory_mib", spec.memory_mib, 16),
+        ("spec.cpu_millis", spec.cpu_millis, 10),
+        ("spec.cache.memory_mib", spec.cache.map(|cache| cache.memory_mib), 4),
+    ] {
+        errors.range(field, value.map_or(min, u64::from), min..=1 << 20);
+    }
+    if let Some(autoscale) = spec.autoscale {
+        errors.range("spec.autoscale.min", autoscale.min, 1..=autoscale.max.into());
+        errors.range("spec.autoscale.max", autoscale.max, 1..=INSTANCES_MAX.into());
+        let lowest = autoscale.cpu_millis.into_iter().chain(autoscale.requests_per_second).min();
+        errors.require(
+            lowest > Some(0),
+            "spec.autoscale",
+            "needs a positive cpu_millis or requests_per_second",
+        );
+    }
+    let Some(image) = &spec.image else { return };
+    let is_reference = !image.is_empty() && image.bytes().all(|byte| byte.is_ascii_graphic());
+    errors.require(
+        is_reference,
+        "spec.image",
+        "must be an image reference, such as registry.example/shop:1.2",
+    );
+    for dc in spec.data_centers.iter().filter_map(|dc| others.get::<DataCenterSpec>(dc.as_str())) {
+        errors.require(
+            dc.spec.kubernetes.is_some(),
+            "spec.image",
+            format!("{} has no Kubernetes cluster", dc.name()),
+        );
+    }
+}
+
+fn validate_hostnames(application: &Application, others: &ResourceSet, errors: &mut FieldErrors) {
+    let (field, hostnames) = ("spec.hostnames", &application.spec.hostnames);
+    errors.length(field, hostnames.len(), 0..=8);
+    for hostname in hostnames.iter().filter(|name| *name != ANY_HOST).take(8) {
+        errors.check(field, check_hostname(hostname, application.name(), others));
+        if let Some(api) =
+            others.list::<ApiSpec>().iter().find(|api| api.spec.hostname.as_ref() == Some(hostname))
+        {
+            errors.add(field, format!("{hostname} requires API keys for {}", api.name()));
+        }
+    }
+}
+
 fn validate_routes(routes: &[RouteRule], errors: &mut FieldErrors) {
     errors.length("spec.routes", routes.len(), 0..=ROUTES_MAX);
-    for (index, RouteRule { prefix, key }) in routes.iter().enumerate().take(ROUTES_MAX) {
+    for (index, RouteRule { prefix, key, limits }) in routes.iter().enumerate().take(ROUTES_MAX) {
         let field = |name| format!("spec.routes[{index}].{name}");
+        let limits = limits.unwrap_or_default();
+        errors.range(&field("limits.timeout_s"), limits.timeout_s.unwrap_or(1), 1..=3_600);
+        errors.range(&field("limits.idle_timeout_s"), limits.idle_timeout_s.unwrap_or(1), 1..=86_400);
         if !prefix.starts_with('/') {
             errors.add(&field("prefix"), format!("{prefix:?} must start with '/'"));
         } else if let Some(earlier) = routes[..index].iter().find(|rule| prefix.starts_with(&rule.prefix)) {

@@ -28,6 +28,8 @@ impl Kind for DataCenterSpec {
     ];
     const RELATED: &'static [&'static str] =
         &[Self::PLURAL, HostSpec::PLURAL, ApplicationSpec::PLURAL, UnitSpec::PLURAL];
+    // A kubeconfig can run commands on the hosts, and the sidecar holds the applications' keys.
+    const PRIVILEGED_FIELDS: &'static [&'static str] = &["kubernetes"];
     const ACCESS: AccessClass = AccessClass::Platform;
     const DELETABLE_IF_CORRUPT: bool = true;
 

@@ -18,7 +18,7 @@ impl Kind for HostSpec {
         ("Data center", "/spec/dc"),
         ("Address", "/spec/address"),
         ("Control", "/spec/control"),
-        ("Phase", "/status/phase"),
+        ("Scheduling", "/status/phase"),
     ];
     const RELATED: &'static [&'static str] = &[DataCenterSpec::PLURAL, Self::PLURAL];
     const ACCESS: AccessClass = AccessClass::Platform;

@@ -14,6 +14,10 @@ pub fn registry() -> Registry {
     registry.register::<crate::host::HostSpec>();
     registry.register::<crate::platform::ApplicationSpec>();
     registry.register::<crate::unit::UnitSpec>();
+    registry.register::<crate::settings::ConfigSpec>();
+    registry.register::<crate::settings::SecretSpec>();
+    registry.register::<crate::publication::ApiSpec>();
+    registry.register::<crate::publication::SubscriptionSpec>();
     registry.register::<crate::operation::OperationSpec>();
     registry
 }
@@ -159,7 +163,7 @@ mod tests {
             [{"dns": {"zone": "example", "names": ["www"], "weights": {"x": 1}}}, "spec.dns.weights"],
         ]);
         check(&platform(), "Application", "shop", &cases);
-        let ports = json!([[{}, "spec.port"], [{"port": 9001}, "spec.port"], [{"port": 9002}], [{"port": 65535}, "spec.port"]]);
+        let ports = json!([[{}, "spec.port"], [{"port": 9064}, "spec.port"], [{"port": 9065}], [{"port": 65535}, "spec.port"]]);
         check(&platform(), "Application", "cards", &ports);
         check(&platform(), "Application", "postgres", &json!([[{"port": 9100}, "metadata.name"]]));
     }

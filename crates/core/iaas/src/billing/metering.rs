@@ -111,9 +111,11 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
             .iter()
             .filter_map(|(tenant, it)| Some((tenant.as_str(), *it.spec.shares.get(name)?)));
         let mut shares: Vec<(&str, u64)> = shares.map(|(tenant, percent)| (tenant, percent.into())).collect();
-        shares.push((UNALLOCATED, 100_u64.saturating_sub(shares.iter().map(|(_, percent)| percent).sum())));
+        let owner = application.spec.environment.as_deref().map_or(UNALLOCATED, tenancy::tenant);
+        shares.retain(|(tenant, _)| *tenant != owner);
+        shares.push((owner, 100_u64.saturating_sub(shares.iter().map(|(_, percent)| percent).sum())));
         let (scope, spec) = (ApplicationSpec::key(name), &application.spec);
-        let instances = u64::from(spec.instances) * spec.data_centers.len() as u64;
+        let instances = u64::from(spec.instances) * inventory.host_count(spec);
         for (payer, percent) in shares {
             add(payer, scope.clone(), &scope, &[(Meter::Instance, instances * percent)], None);
             for (unit_name, unit) in

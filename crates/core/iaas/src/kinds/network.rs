@@ -5,6 +5,8 @@ use std::fmt;
 use std::net::Ipv4Addr;
 
 use dujiang_api::backend::{BackendSpec, EXTERNAL_SYSTEMS};
+use dujiang_api::host::HostSpec;
+use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::{AccessClass, Condition, DcId, FieldErrors, Kind, Object, ResourceSet};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -85,7 +87,8 @@ impl Kind for ExternalSystemSpec {
         ("Zone", "/metadata/labels/zone"),
         ("Description", "/spec/description"),
     ];
-    const RELATED: &'static [&'static str] = &[EnvironmentSpec::PLURAL];
+    const RELATED: &'static [&'static str] =
+        &[EnvironmentSpec::PLURAL, HostSpec::PLURAL, ApplicationSpec::PLURAL];
     // Only the platform's administrators can vouch for who owns an address.
     const ACCESS: AccessClass = AccessClass::TenantAccount;
 
@@ -103,7 +106,7 @@ impl Kind for ExternalSystemSpec {
         validate_text("spec.description", &new.spec.description, errors);
         errors.range("spec.health_port", new.spec.health_port, 1..=65_535);
         if let Some(backend) = &new.spec.backend {
-            backend.validate(errors);
+            backend.validate(new.spec.address.into(), others, errors);
         }
     }
 }

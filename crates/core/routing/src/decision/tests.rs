@@ -16,7 +16,7 @@ fn host(name: &str) -> HostId {
 }
 
 fn rule(prefix: &str, key: KeySource) -> RouteRule {
-    RouteRule { prefix: prefix.to_owned(), key }
+    RouteRule { prefix: prefix.to_owned(), key, limits: None }
 }
 
 fn unit(name: &str, home: &str, mode: Mode, slots: &str) -> UnitRoute {
@@ -27,6 +27,7 @@ fn unit(name: &str, home: &str, mode: Mode, slots: &str) -> UnitRoute {
         home: host(home),
         mode,
         slots: vec![slots.parse().unwrap()],
+        database: None,
     }
 }
 
@@ -38,8 +39,10 @@ fn table() -> RoutingTable {
         rule("/", KeySource::None),
     ];
     let instances = BTreeMap::from([(host("a"), vec!["127.0.0.1:1".parse().unwrap()])]);
-    let other =
-        ApplicationRoute { routes: vec![rule("/v1/search/", KeySource::None)], instances: BTreeMap::new() };
+    let other = ApplicationRoute {
+        routes: vec![rule("/v1/search/", KeySource::None)],
+        ..ApplicationRoute::default()
+    };
     RoutingTable {
         version: Revision(3),
         units: vec![
@@ -49,14 +52,18 @@ fn table() -> RoutingTable {
             unit("u4", "c", Mode::Forward, "16001-16100"),
         ],
         mesh: BTreeMap::from([(host("b"), "127.0.0.2:7200".parse().unwrap())]),
+        data_centers: [].into(),
         dns: None,
         revoked: [].into(),
         backends: vec![BackendRoute {
             address: "10.9.0.7:80".parse().unwrap(),
-            prefixes: ["/legacy/", "/v1/orders/"].map(str::to_owned).into(),
+            prefixes: ["/legacy/", "/v1/orders/7"].map(str::to_owned).into(),
         }],
         applications: BTreeMap::from([
-            (AppId::new("shop").unwrap(), ApplicationRoute { routes, instances }),
+            (
+                AppId::new("shop").unwrap(),
+                ApplicationRoute { routes, instances, ..ApplicationRoute::default() },
+            ),
             (AppId::new("zsearch").unwrap(), other),
         ]),
     }
@@ -65,7 +72,7 @@ fn table() -> RoutingTable {
 fn target(path: &str, key: HeaderText<'static>) -> Result<Target, Code> {
     let compiled = CompiledTable::new(&table(), &host("a"));
     compiled
-        .target(path, |name| if name == "x-customer" { key } else { HeaderText::Absent })
+        .target(None, path, |name| if name == "x-customer" { key } else { HeaderText::Absent })
         .map_err(|r| r.code)
 }
 
@@ -160,14 +167,14 @@ proptest! {
     #[test]
     fn arbitrary_input_never_panics(path in "(/[a-z0-9.%/?]{0,20}|\\PC{0,30})", key in prop::collection::vec(any::<u8>(), 0..20)) {
         let compiled = CompiledTable::new(&table(), &host("a"));
-        let _ = compiled.target(&path, |_| HeaderText::One(&key));
+        let _ = compiled.target(None, &path, |_| HeaderText::One(&key));
     }
 
     #[test]
     fn header_and_path_keys_agree(key in "[a-zA-Z0-9]{1,20}") {
         let compiled = CompiledTable::new(&table(), &host("a"));
-        let by_path = compiled.target(&format!("/v1/customers/{key}"), |_| HeaderText::Absent);
-        let by_header = compiled.target("/v1/x", |_| HeaderText::One(key.as_bytes()));
+        let by_path = compiled.target(None, &format!("/v1/customers/{key}"), |_| HeaderText::Absent);
+        let by_header = compiled.target(None, "/v1/x", |_| HeaderText::One(key.as_bytes()));
         prop_assert_eq!(by_path, by_header);
         if let Ok(Target::Unit(unit)) = by_path {
             prop_assert!(table().units[unit].slots[0].contains(slot_of(key.as_bytes())));
@@ -176,10 +183,10 @@ proptest! {
 }
 
 #[test]
-fn backend_needs_a_longer_prefix_than_any_application() {
+fn backend_overrides_only_a_catch_all_rule() {
     assert_eq!(target("/legacy/x?y=1", HeaderText::Absent), Ok(Target::Backend(0)));
     assert_eq!(target("/legacy", HeaderText::Absent), Ok(Target::Application(0)));
-    assert_eq!(target("/v1/orders/", HeaderText::Absent), Err(Code::RoutingKeyMissing));
+    assert_ne!(target("/v1/orders/7", HeaderText::Absent), Ok(Target::Backend(0)));
     assert_eq!(target("/legacy/../v1/orders/", HeaderText::Absent), Err(Code::RequestInvalid));
 }
 
@@ -193,4 +200,45 @@ fn patch_reproduces_the_next_table() {
     assert_eq!(next.clone().patched(patch), None);
     next.mesh.clear();
     assert_eq!(table().diff(&next), None);
+}
+
+#[test]
+fn private_application_gets_only_its_own_hostnames() {
+    let mut table = table();
+    let routes = vec![rule("/v1/orders/x", KeySource::None)];
+    let hostnames = vec!["other.example".to_owned()];
+    let route = ApplicationRoute { routes, hostnames, is_private: true, ..ApplicationRoute::default() };
+    table.applications.insert(AppId::new("other").unwrap(), route);
+    let compiled = CompiledTable::new(&table, &host("a"));
+    let application = |host| {
+        let owner = compiled.owner(host).map(|(owner, _)| owner);
+        let target = compiled.target(owner, "/v1/orders/x", |_| HeaderText::Absent);
+        target.ok().and_then(|target| compiled.application_of(target))
+    };
+    assert_eq!(application("Other.example.:8080"), compiled.application("other"));
+    assert_ne!(application("shop.example"), compiled.application("other"));
+}
+
+#[test]
+fn falls_back_to_the_same_data_center_first() {
+    let hosts = [("a", "x", 1), ("b", "y", 2), ("c", "x", 3)]
+        .map(|(name, dc, port)| (host(name), dc.parse().unwrap(), SocketAddr::from(([127, 0, 0, 1], port))));
+    let instances = hosts.iter().map(|(host, _, address)| (host.clone(), vec![*address])).collect();
+    let table = RoutingTable {
+        mesh: hosts.iter().map(|(host, _, address)| (host.clone(), *address)).collect(),
+        data_centers: hosts.map(|(host, dc, _)| (host, dc)).into(),
+        applications: [(
+            AppId::new("shop").unwrap(),
+            ApplicationRoute { instances, ..ApplicationRoute::default() },
+        )]
+        .into(),
+        ..RoutingTable::default()
+    };
+    assert!(
+        CompiledTable::new(&table, &host("a")).applications[0]
+            .fallbacks
+            .iter()
+            .map(SocketAddr::port)
+            .eq([3, 2])
+    );
 }

@@ -124,8 +124,34 @@ async fn replication_requires_database_certificate() {
     assert_rejected("", "certificate expired");
 }
 
-/// Serial number of the certificate that the server currently presents.
-fn certificate_serial(node: &Node) -> String {
+#[tokio::test]
+async fn removed_host_cannot_replicate() {
+    let dir = temp_dir();
+    let (a, _lease) = fixtures::primary(dir.path(), "a", &set(0, &["a"])).await;
+    let _b = Node::standby(dir.path(), "b", &a).await;
+    let (ca, admin) = (a.ca(), a.connect_as("dujiang").await.unwrap());
+    let connects = |path: &str| {
+        ca.bundle(path).write(&dir.path().join("receiver.pem")).unwrap();
+        as_receiver(&a, dir.path(), "").status.success()
+    };
+    assert!(connects("dc/b/postgres"));
+
+    let list = ca.ca().revocation_list(&ca.name("dc/a/postgres"), &["b".parse().unwrap()]).unwrap();
+    let bundle = ca.bundle("dc/a/postgres").with_revocation_list(list);
+    bundle.write(&a.replica.settings().database_identity).unwrap();
+    a.replica.reload_certificate().await.unwrap();
+    let deadline = Instant::now() + TIMEOUT;
+    while connects("dc/b/postgres")
+        || !admin.query("SELECT FROM pg_stat_replication", &[]).await.unwrap().is_empty()
+    {
+        assert!(Instant::now() < deadline, "the removed host is still served");
+        sleep(Duration::from_millis(50)).await;
+    }
+    assert!(connects("dc/b/host/b-2/postgres"));
+}
+
+/// Fingerprint of the certificate that the server currently presents.
+fn fingerprint(node: &Node) -> String {
     let address = node.replica.settings().address.to_string();
     let result = Command::new("openssl")
         .args(["s_client", "-starttls", "postgres", "-connect", &address])
@@ -133,7 +159,7 @@ fn certificate_serial(node: &Node) -> String {
         .output()
         .unwrap();
     let mut x509 = Command::new("openssl")
-        .args(["x509", "-noout", "-serial"])
+        .args(["x509", "-noout", "-fingerprint"])
         .stdin(std::process::Stdio::piped())
         .stdout(std::process::Stdio::piped())
         .stderr(std::process::Stdio::null())
@@ -143,12 +169,12 @@ fn certificate_serial(node: &Node) -> String {
     String::from_utf8(x509.wait_with_output().unwrap().stdout).unwrap()
 }
 
-/// Reloads until the serial number differs from `before`.
+/// Reloads until the fingerprint differs from `before`.
 async fn wait_for_renewal(node: &Node, before: &str) -> String {
     let deadline = Instant::now() + TIMEOUT;
     loop {
         node.replica.reload_certificate().await.unwrap();
-        let now = certificate_serial(node);
+        let now = fingerprint(node);
         if !now.is_empty() && now != before {
             return now;
         }
@@ -171,7 +197,7 @@ async fn renewal_keeps_connections() {
     let receiver: i32 = admin.query_one(receivers, &[]).await.unwrap().get(0);
 
     for node in [&a, &b] {
-        let before = certificate_serial(node);
+        let before = fingerprint(node);
         let settings = node.replica.settings();
         node.ca().bundle(&format!("dc/{}/postgres", settings.dc)).write(&settings.database_identity).unwrap();
         wait_for_renewal(node, &before).await;
@@ -200,7 +226,7 @@ async fn recovers_from_expired_certificate() {
     let agent = Tls::new(&settings.identity, &settings.dc).unwrap();
     assert_eq!(connect_error(&config(&a, "dujiang"), &agent).await.code(), None);
 
-    let before = certificate_serial(&a);
+    let before = fingerprint(&a);
     a.ca().bundle("dc/a/postgres").write(&settings.database_identity).unwrap();
     wait_for_renewal(&a, &before).await;
     a.position().await;

@@ -51,6 +51,7 @@ pub(crate) fn settings(dir: &Path, name: &str) -> Settings {
     let ca = TestCa::persisted_in(dir);
     ca.bundle(&format!("dc/{name}/postgres")).write(&database_identity).unwrap();
     Settings {
+        has_sidecars: false,
         identity: ca.identity(&format!("dc/{name}/agent")),
         database_identity,
         unit: UnitId::new("unit-1").unwrap(),

@@ -3,12 +3,15 @@
 
 pub mod agent;
 pub mod alerts;
+pub mod api;
 pub mod api_resources;
+pub mod app;
 pub mod app_token;
 pub mod apply;
 pub mod approve;
 pub mod audit;
 pub mod billing;
+pub mod config;
 pub mod control;
 pub mod datacenter;
 pub mod db;
@@ -40,6 +43,8 @@ pub mod pool;
 pub mod query;
 pub mod reject;
 pub mod report;
+pub mod secret;
+pub mod sidecar;
 pub mod slo;
 pub mod snapshot;
 pub mod status;

@@ -129,7 +129,7 @@ const INVALID: &[(&str, &str, usize, &str, &str)] = &[
     ("in: segment", "in: header, name: X Y", 1, "applications[0].routes[0].key.name", "not a header name"),
     ("in: segment", "in: header", 1, "applications[0].routes[0].key", "missing field `name`"),
     ("in: none", "in: none, form: hash", 1, "applications[0].routes[6].key.form", "has no effect"),
-    ("instances: 1", "instances: 0", 1, "applications[0].instances", "between 1 and 64"),
+    ("instances: 1", "instances: 0", 1, "applications[0].instances", "between 1 and 32"),
     ("args: [", "args: yes # [", 1, "applications[0].args", "expected a sequence"),
     ("instances: 1", "instances: 1\n    env: { DUJIANG_DC: x }", 1, "applications[0].env.DUJIANG_DC", "reserved"),
     ("instances: 1", "instances: 1\n    env: { A: [1] }", 1, "applications[0].env.A", "expected a string"),

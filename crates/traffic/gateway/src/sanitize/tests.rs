@@ -27,7 +27,7 @@ fn trace(parts: &request::Parts) -> TraceContext {
 }
 
 fn client() -> Origin {
-    Origin::Client { address: "10.0.0.9".to_owned(), is_external: true }
+    Origin::Client { address: "10.0.0.9".to_owned(), is_external: true, has_api_key: false }
 }
 
 const TRACE: &str = "00-0af7651916cd43dd8448eb211c80319c-b7ad6b7169203331-00";

@@ -167,7 +167,7 @@ impl Instance {
         let dir = tempfile::tempdir().unwrap();
         let units = dir.path().join("units.json");
         let file = json!({"dc": "a", "mesh": "https://127.0.0.1:9", "units": [{
-            "unit": "unit-1", "application": "shop", "host": "127.0.0.1", "port": postgres.port(),
+            "unit": "unit-1", "application": "app", "host": "127.0.0.1", "port": postgres.port(),
             "database": "app", "role": "app", "slots": ["0-16383"], "home": home}]});
         std::fs::write(&units, file.to_string()).unwrap();
         dujiang_sdk::testing::secret(dir.path());

@@ -20,6 +20,7 @@ mod readiness;
 mod rebuild;
 mod region;
 mod renewal;
+mod runtimes;
 mod signals;
 mod slow_clients;
 mod store;

@@ -44,6 +44,9 @@ pub struct Args {
     /// Return once the platform is ready, and keep it running until `dujiang down`
     #[arg(short, long)]
     detach: bool,
+    /// Deploy this project once the platform serves, and apply the other YAML files in its directory
+    #[arg(long, value_name = "DIR")]
+    deploy: Vec<PathBuf>,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
@@ -58,15 +61,15 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     if args.supervise {
         // Leave the terminal's session. This fails only for a process group leader, which a new child is not.
         let _ = nix::unistd::setsid();
-        let result = context.block_on(supervise(&options, &Output::Pipe));
+        let result = context.block_on(supervise(&options, &args.deploy, &Output::Pipe));
         Output::Pipe.send(&Message::Exited(result));
         return Ok(());
     }
     let terminal = Output::Terminal(Progress::new(), args.output);
     let started = if args.detach {
-        detach(&options, &terminal)
+        detach(&options, &args.deploy, &terminal)
     } else {
-        context.block_on(supervise(&options, &terminal))
+        context.block_on(supervise(&options, &args.deploy, &terminal))
     };
     drop(terminal);
     if !started? {
@@ -78,13 +81,13 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 }
 
 /// Runs the platform until a signal arrives. Returns false if another supervisor is running it.
-async fn supervise(options: &Options, output: &Output) -> Result<bool, Failure> {
+async fn supervise(options: &Options, projects: &[PathBuf], output: &Output) -> Result<bool, Failure> {
     let (started, shutdown) = (Instant::now(), shutdown_signal()?);
     let mut hangup =
         signal(SignalKind::hangup()).map_err(|e| Failure::because("cannot handle SIGHUP", &e))?;
     let Some(supervisor) = Supervisor::new(options).await? else { return Ok(false) };
     let result = tokio::select! {
-        Err(failure) = Box::pin(serve(&supervisor, started, output)) => {
+        Err(failure) = Box::pin(serve(&supervisor, projects, started, output)) => {
             tracing::error!(%failure, "startup failed");
             Err(failure)
         }
@@ -95,11 +98,27 @@ async fn supervise(options: &Options, output: &Output) -> Result<bool, Failure> 
     result.and(supervisor.stop().await).map(|()| true)
 }
 
-async fn serve(supervisor: &Supervisor, started: Instant, output: &Output) -> Result<Infallible, Failure> {
+async fn serve(
+    supervisor: &Supervisor,
+    projects: &[PathBuf],
+    started: Instant,
+    output: &Output,
+) -> Result<Infallible, Failure> {
     let manifest = supervisor.start(output).await?;
     let report = async {
         output.send(&match supervisor.wait_until_serving(&manifest, output).await {
-            Ok(()) => Message::Ready(Box::new(summarize(supervisor, &manifest, started).await)),
+            Ok(()) => {
+                let summary = summarize(supervisor, &manifest, started).await;
+                for project in projects {
+                    output.send(&Message::Note(
+                        match super::app::install(&supervisor.client, project).await {
+                            Ok(urls) => format!("{} is starting at {}", project.display(), urls.join(" ")),
+                            Err(failure) => format!("cannot deploy {}: {failure}", project.display()),
+                        },
+                    ));
+                }
+                Message::Ready(Box::new(summary))
+            }
             Err(reason) => Message::NotReady(reason),
         });
         output.show_status(&supervisor.client).await
@@ -142,12 +161,15 @@ async fn summarize(
 }
 
 /// Starts a background supervisor and relays its messages until it is ready. Returns false if one is already running.
-fn detach(options: &Options, terminal: &Output) -> Result<bool, Failure> {
+fn detach(options: &Options, projects: &[PathBuf], terminal: &Output) -> Result<bool, Failure> {
     let spawn = || {
         let mut command = Command::new(std::env::current_exe()?);
         command.args(["up", "--supervise", "--data"]).arg(&options.data).args(options.ha.then_some("--ha"));
         if let Some(manifest) = &options.manifest {
             command.arg("-f").arg(std::path::absolute(manifest)?);
+        }
+        for project in projects {
+            command.arg("--deploy").arg(std::path::absolute(project)?);
         }
         command.current_dir("/").stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null()).spawn()
     };

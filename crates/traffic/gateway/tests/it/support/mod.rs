@@ -48,13 +48,17 @@ pub(crate) fn table(version: u64, instances: &[SocketAddr]) -> RoutingTable {
     let header = |prefix: &str, name: &str| RouteRule {
         prefix: prefix.to_owned(),
         key: KeySource::Header { name: name.to_owned(), form: KeyForm::Hash },
+        limits: None,
     };
-    let segment =
-        |prefix: &str, form| RouteRule { prefix: prefix.to_owned(), key: KeySource::Segment { form } };
+    let segment = |prefix: &str, form| RouteRule {
+        prefix: prefix.to_owned(),
+        key: KeySource::Segment { form },
+        limits: None,
+    };
     let routes = vec![
         segment("/customers/", KeyForm::Hash),
         segment("/orders/", KeyForm::Numeric { length: 18, check_digit: Some(CheckDigit::Iso7064Mod11_10) }),
-        RouteRule { prefix: "/open/".to_owned(), key: KeySource::None },
+        RouteRule { prefix: "/open/".to_owned(), key: KeySource::None, limits: None },
         header("/", "x-customer"),
     ];
     let route = |name: &str, slots: &str| UnitRoute {
@@ -64,18 +68,20 @@ pub(crate) fn table(version: u64, instances: &[SocketAddr]) -> RoutingTable {
         home: host("a"),
         mode: Mode::Forward,
         slots: vec![slots.parse().unwrap()],
+        database: None,
     };
     let here = BTreeMap::from([(host("a"), instances.to_vec())]);
     RoutingTable {
         version: Revision(version),
         units: vec![route("unit-1", "0-8191"), route("unit-2", "8192-16383")],
         mesh: BTreeMap::new(),
+        data_centers: BTreeMap::new(),
         dns: None,
         revoked: [].into(),
         backends: Vec::new(),
         applications: BTreeMap::from([(
             AppId::new("shop").unwrap(),
-            ApplicationRoute { routes, instances: here },
+            ApplicationRoute { routes, instances: here, ..ApplicationRoute::default() },
         )]),
     }
 }

@@ -1,0 +1,223 @@
+"""Measures applications with sidecars: the database endpoint against PgBouncer, a service call against two HAProxy hops,
+the sidecar's memory, and the time from `app new` to the first response."""
+
+import contextlib
+import dataclasses
+import json
+import pathlib
+import re
+import shutil
+import ssl
+import subprocess
+import sys
+import tempfile
+import time
+import urllib.parse
+import urllib.request
+
+from dujiang import READY_S, Dujiang
+from gateway.run import free_port, microseconds, running
+
+# The Python template's application, whose database pgbench uses.
+APPLICATION = "hello"
+SCRIPTS = {"select-only": ["--select-only", "--protocol=prepared"], "TPC-B": []}
+CLIENTS = 8
+PGBENCH_S = 4
+WRK_S = 2
+
+PGBOUNCER = """
+[databases]
+{name} = host={host} port={port} user={name} password={password}
+[pgbouncer]
+listen_addr = 127.0.0.1
+listen_port = {listen}
+unix_socket_dir =
+user = postgres
+auth_type = any
+pool_mode = session
+server_tls_sslmode = require
+server_tls_cert_file = {identity}
+server_tls_key_file = {identity}
+"""
+
+HAPROXY = """
+global
+    nbthread 1
+    maxconn 100
+defaults
+    mode http
+    timeout connect 1500ms
+    timeout client 75s
+    timeout server 15s
+    http-reuse always
+listen service
+    bind {bind}
+    {action}
+"""
+
+
+@dataclasses.dataclass
+class Instance:
+    """A running instance: its sidecar's process ID and its program's environment."""
+
+    sidecar: int
+    environment: dict
+
+
+def measure(runs):
+    """Returns all measurements. Needs root, pgbouncer, haproxy and wrk."""
+    with Dujiang() as platform, tempfile.TemporaryDirectory() as directory, contextlib.chdir(directory):
+        directory = pathlib.Path(directory)
+        directory.chmod(0o755)  # PgBouncer runs as postgres.
+        platform.up()
+        platform.wait_healthy()
+        first_response_s = first_response(platform)
+        platform.wait_healthy()
+        home = platform.home(APPLICATION)
+        deploy_responder(platform, "callee", home, services=[])
+        deploy_responder(platform, "caller", home, services=["callee"])
+        instances = {name: find_instance(platform, name, home) for name in (APPLICATION, "caller", "callee")}
+        # Latency comes first, because pgbench leaves checkpoints and autovacuum behind.
+        latency = call_latency(instances["caller"], instances["callee"], directory, runs)
+        with pgbouncer(platform, home, directory) as peer:
+            throughput = database_throughput({"ours": instances[APPLICATION].environment["DATABASE_URL"], "peer": peer}, runs)
+        memory = {name: memory_mb(instance.sidecar) for name, instance in instances.items()}
+    return {"first_response_s": first_response_s, "transactions_per_second": throughput, "median_latency_us": latency, "sidecar_mb": memory}
+
+
+def first_response(platform):
+    """Seconds from `app new` until a gateway returns a response that was read from the database."""
+    host, port = platform.gateways()[0]
+    request = urllib.request.Request(f"https://{host}:{port}/", headers={"Host": f"{APPLICATION}.localhost"})
+    tls = ssl.create_default_context(cafile=platform.data / "ca.pem")
+    started_at = time.monotonic()
+    platform.run("app", "new", APPLICATION, "--template", "python")
+    platform.run("app", "deploy", APPLICATION)
+    wait_for_response(request, tls)
+    return time.monotonic() - started_at
+
+
+def wait_for_response(request, tls=None):
+    opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=tls))
+    deadline = time.monotonic() + READY_S
+    while True:
+        try:
+            return opener.open(request, timeout=10).close()
+        except OSError:
+            if time.monotonic() > deadline:
+                raise
+        time.sleep(0.05)
+
+
+def deploy_responder(platform, name, dc, services):
+    """Deploys an HAProxy that responds by itself, so that the program's latency is small and constant."""
+    project = pathlib.Path(name)
+    project.mkdir()
+    action = "http-request return status 200 content-type text/plain string ok"
+    (project / "haproxy.cfg").write_text(HAPROXY.format(bind='"${HOST}:${PORT}"', action=action))
+    (project / "dujiang.yaml").write_text(json.dumps({
+        "name": name, "environment": "emei-loans-dev", "command": ["/usr/sbin/haproxy", "-db", "-f", "haproxy.cfg"],
+        "files": ["haproxy.cfg"], "cpu_millis": 1000, "memory_mib": 256, "data_centers": [dc], "routes": [{"prefix": "/"}],
+        "services": services}))
+    platform.run("app", "deploy", name)
+
+
+def find_instance(platform, name, dc):
+    """Finds the program whose parent is a sidecar of this platform's data center."""
+    for process in pathlib.Path("/proc").glob("[0-9]*"):
+        try:
+            variables = (process / "environ").read_text(errors="replace").split("\0")
+            if f"OTEL_SERVICE_NAME={name}" not in variables:
+                continue
+            parent = int((process / "stat").read_text().rsplit(")", 1)[1].split()[1])
+            words = pathlib.Path(f"/proc/{parent}/cmdline").read_text().split("\0")
+        except OSError:
+            continue  # the process exited
+        if "sidecar" in words and any(f"{platform.data}/dc/{dc}/" in word for word in words):
+            return Instance(parent, dict(variable.split("=", 1) for variable in variables if "=" in variable))
+    raise RuntimeError(f"no instance of {name} runs in {dc}")
+
+
+def alternate(name, targets, runs, sample):
+    """Samples each target once per run, after a warm-up. The order alternates to cancel drift."""
+    results = {side: [] for side in targets}
+    for target in targets.values():
+        sample(target)
+    for run in range(runs):
+        for side in sorted(targets, reverse=run % 2 == 1):
+            results[side].append(sample(targets[side]))
+        print(f"  {name}, run {run + 1} of {runs}:", {side: round(it[-1]) for side, it in results.items()}, file=sys.stderr, flush=True)
+    return results
+
+
+def output(*command):
+    done = subprocess.run(command, capture_output=True, text=True, timeout=300)
+    if done.returncode != 0:
+        raise RuntimeError(f"{command[0]} ended with {done.returncode}: {done.stderr}{done.stdout}")
+    return done.stdout
+
+
+@contextlib.contextmanager
+def pgbouncer(platform, dc, directory):
+    """Runs PgBouncer in front of the application's primary, with the sidecar's credentials. Yields its URL."""
+    host_directory, listen = platform.data / "dc" / dc, free_port()
+    identity = shutil.copy(host_directory / "identity" / f"application-{APPLICATION}.pem", directory)
+    shutil.chown(identity, "postgres")
+    # The database listens on the gateway's address.
+    host = urllib.parse.urlsplit(json.loads((host_directory / "units.json").read_text())["gateway"]).hostname
+    port = platform.units()[APPLICATION]["unit"]["status"]["placement"][dc]["port"]
+    password = json.loads((host_directory / "keyring.json").read_text())["passwords"][APPLICATION][APPLICATION]
+    config = directory / "pgbouncer.ini"
+    config.touch(0o600)
+    config.write_text(PGBOUNCER.format(name=APPLICATION, host=host, port=port, password=password, listen=listen, identity=identity))
+    shutil.chown(config, "postgres")
+    with running(["/usr/sbin/pgbouncer", "--quiet", config], listen):
+        yield f"postgresql://{APPLICATION}@127.0.0.1:{listen}/{APPLICATION}"
+
+
+def database_throughput(urls, runs):
+    """Transactions per second by script and side."""
+    # One branch per client limits lock waits, which would hide the proxies' cost.
+    output("pgbench", "--initialize", "--quiet", f"--scale={CLIENTS}", urls["ours"])
+    results = {}
+    for name, options in SCRIPTS.items():
+        command = ["pgbench", *options, "--no-vacuum", f"--client={CLIENTS}", "--jobs=2", f"--time={PGBENCH_S}"]
+        results[name] = alternate(name, urls, runs, lambda url: float(re.search(r"tps = ([0-9.]+)", output(*command, url))[1]))
+    return results
+
+
+@contextlib.contextmanager
+def haproxy_hops(upstream, directory):
+    """Runs two HAProxy processes with mutual TLS between them. Yields the URL of the first."""
+    identity, first, second = directory / "haproxy.pem", free_port(), free_port()
+    output("openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes", "-subj", "/CN=haproxy",
+           "-keyout", identity, "-out", identity)
+    tls = f"ssl verify required ca-file {identity} crt {identity}"
+    with contextlib.ExitStack() as stack:
+        for port, bind_options, server in [(second, tls, upstream), (first, "", f"127.0.0.1:{second} {tls}")]:
+            config = directory / f"haproxy-{port}.cfg"
+            config.write_text(HAPROXY.format(bind=f"127.0.0.1:{port} {bind_options}", action=f"server next {server}"))
+            stack.enter_context(running(["/usr/sbin/haproxy", "-db", "-q", "-f", config], port))
+        yield f"http://127.0.0.1:{first}/"
+
+
+def call_latency(caller, callee, directory, runs):
+    """Median latency in microseconds of each path to the callee's program."""
+    program = f"{callee.environment['HOST']}:{callee.environment['PORT']}"
+    with haproxy_hops(program, directory) as peer:
+        urls = {"direct": f"http://{program}/", "ours": f"{caller.environment['SERVICE_CALLEE_URL']}/", "peer": peer}
+        for url in urls.values():
+            wait_for_response(url)
+        return alternate("latency", urls, runs, median_latency_us)
+
+
+def median_latency_us(url):
+    text = output("wrk", "--threads=1", "--connections=1", f"--duration={WRK_S}s", "--latency", url)
+    if "Socket errors" in text or "Non-2xx" in text:
+        raise RuntimeError(f"requests failed:\n{text}")
+    return microseconds(re.search(r"^\s+50%\s+(\S+)\s*$", text, re.MULTILINE)[1])
+
+
+def memory_mb(pid):
+    rollup = pathlib.Path(f"/proc/{pid}/smaps_rollup").read_text()
+    return {name.upper(): int(kib) * 1024 / 1e6 for name, kib in re.findall(r"^(Pss|Rss):\s+(\d+)", rollup, re.MULTILINE)}

@@ -1,0 +1,33 @@
+<!-- The progress of an application's rollout, or the cause of its failure with the last log lines. -->
+<script lang="ts">
+  import type { Application } from '../../api/generated';
+  import { t } from '../../i18n/index.svelte';
+  import { ROLLOUT_TONES, rolloutOf } from '../../model/application';
+  import { formatTime } from '../../model/format';
+  import Section from '../ui/Section.svelte';
+  import StatusLabel from '../ui/StatusLabel.svelte';
+
+  let { application }: { application: Application } = $props();
+
+  const { state, cause, logs, since } = $derived(rolloutOf(application));
+</script>
+
+<Section title={t().rollout.title}>
+  {#snippet aside()}{#if since}<span class="muted">{formatTime(since)}</span>{/if}{/snippet}
+  <p class="toolbar">
+    <StatusLabel tone={ROLLOUT_TONES[state]}>{t().rollout.states[state]}</StatusLabel>
+    <span lang="en">{cause}</span>
+  </p>
+  {#if logs}<pre lang="en">{logs}</pre>{/if}
+</Section>
+
+<style>
+  p {
+    overflow-wrap: anywhere;
+  }
+  pre {
+    margin: var(--s2) 0 0;
+    padding: var(--s2) var(--s3);
+    background: var(--sunken);
+  }
+</style>

@@ -1,0 +1,35 @@
+<!-- Subscribes an application to an API. -->
+<script lang="ts">
+  import { createResource } from '../../api/cloud';
+  import { Query } from '../../api/request.svelte';
+  import { listResources } from '../../api/resources';
+  import { t } from '../../i18n/index.svelte';
+  import type { Resource } from '../../model/resource';
+  import { resultPath } from '../../model/routes';
+  import { navigate } from '../../router.svelte';
+  import ErrorMessage from '../ui/ErrorMessage.svelte';
+  import FormDialog from '../ui/FormDialog.svelte';
+
+  let { api, onclose }: { api: string; onclose: () => void } = $props();
+
+  const applications = new Query<Resource[]>();
+  const form = $state({ application: '', requests_per_second: 100 });
+
+  $effect(() => void applications.load(() => listResources('applications')));
+
+  async function onsubmit() {
+    navigate(resultPath('subscriptions', await createResource('subscriptions', `${form.application}-${api}`, { api, ...form })));
+  }
+</script>
+
+<FormDialog title={t().apis.subscribe} effects={[t().apis.approval]} {onsubmit} {onclose}>
+  <ErrorMessage problem={applications.problem} />
+  <label>
+    {t().fields.application}
+    <select required bind:value={form.application}>
+      {#each applications.value ?? [] as { metadata } (metadata.name)}<option>{metadata.name}</option>{/each}
+    </select>
+  </label>
+  <label>{t().apis.rateLimit} <input required type="number" min="1" max="1000000" bind:value={form.requests_per_second} /></label>
+  <p class="muted">{t().apis.external} <code>dujiang api subscribe {api} --external NAME</code></p>
+</FormDialog>

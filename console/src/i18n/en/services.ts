@@ -1,0 +1,57 @@
+/** English messages: the service map, rollouts, configuration and the API catalog. */
+
+export const messages = {
+  services: {
+    source: 'Requests counted by the gateways. Errors are responses with a 5xx status.',
+    none: 'No requests in this period. An application appears here when it receives or makes a call.',
+    anonymous: 'Anonymous clients',
+    errors: (ratio: string) => `${ratio} errors`,
+    calls: 'Calls',
+    caller: 'Caller',
+    service: 'Service',
+    consumers: 'Consumers',
+    subscription: 'Subscription',
+    limit: 'Rate limit',
+    dailyRequests: 'Requests in 24 h',
+  },
+  rollout: {
+    title: 'Rollout',
+    states: { complete: 'Rollout complete', progressing: 'Rollout in progress', failed: 'Rollout failed' },
+  },
+  config: {
+    history: 'Configuration history',
+    changedKeys: 'Changed keys',
+    current: 'Current',
+    rollBack: 'Roll back',
+    rollBackTo: (version: number) => `Roll back to version ${version}`,
+    none: 'No configuration. To add one, run',
+  },
+  apis: {
+    unpublished: 'Not published',
+    published: (zone: string) => `Published: ${zone}`,
+    deprecated: 'Deprecated',
+    deprecatedUntil: (sunset: string) => `Deprecated; sunset at ${sunset}`,
+    versions: 'Other versions',
+    publish: 'Publish',
+    deprecate: 'Deprecate',
+    subscribe: 'Subscribe',
+    audiences: {
+      internal: 'Production applications can subscribe to the API.',
+      dmz: 'Production applications can subscribe to the API. With a hostname, so can external consumers, which use API keys.',
+    },
+    approval: 'If approval is required, the change takes effect once it is approved.',
+    closed: 'A deprecated API accepts no new subscriptions.',
+    sunsetHeader: 'Responses announce the date in a Sunset header.',
+    rateLimit: 'Rate limit (requests per second at each gateway)',
+    external: 'To issue an API key to an external consumer, run',
+  },
+  openapi: {
+    none: 'This API has no OpenAPI document.',
+    empty: 'The document describes no operations.',
+    truncated: (limit: number) => `At most ${limit} operations are shown. The YAML tab has the complete document.`,
+    parameters: 'Parameters',
+    required: 'required',
+    body: 'Request body',
+    responses: 'Responses',
+  },
+};

@@ -1,0 +1,57 @@
+/** Chinese messages: the service map, rollouts, configuration and the API catalog. */
+
+export const messages = {
+  services: {
+    source: '数据来自网关统计的请求，错误指状态码为 5xx 的响应。',
+    none: '此时段内没有请求。应用收到或发起调用后会显示在这里。',
+    anonymous: '匿名客户端',
+    errors: (ratio: string) => `错误率 ${ratio}`,
+    calls: '调用关系',
+    caller: '调用方',
+    service: '服务',
+    consumers: '消费方',
+    subscription: '订阅',
+    limit: '限流阈值',
+    dailyRequests: '24 小时请求数',
+  },
+  rollout: {
+    title: '滚动更新',
+    states: { complete: '更新完成', progressing: '更新中', failed: '更新失败' },
+  },
+  config: {
+    history: '配置历史',
+    changedKeys: '变更的配置项',
+    current: '当前版本',
+    rollBack: '回滚',
+    rollBackTo: (version: number) => `回滚到版本 ${version}`,
+    none: '暂无配置。如需添加，请运行',
+  },
+  apis: {
+    unpublished: '未发布',
+    published: (zone: string) => `已发布：${zone}`,
+    deprecated: '已弃用',
+    deprecatedUntil: (sunset: string) => `已弃用，下线时间 ${sunset}`,
+    versions: '其他版本',
+    publish: '发布',
+    deprecate: '弃用',
+    subscribe: '订阅',
+    audiences: {
+      internal: '生产应用可以订阅此 API。',
+      dmz: '生产应用可以订阅此 API。设置域名后，外部消费方也可以订阅，并使用 API 密钥调用。',
+    },
+    approval: '如需审批，变更将在审批通过后生效。',
+    closed: '已弃用的 API 不接受新的订阅。',
+    sunsetHeader: '响应将通过 Sunset 头告知下线时间。',
+    rateLimit: '限流阈值（每个网关每秒请求数）',
+    external: '如需为外部消费方签发 API 密钥，请运行',
+  },
+  openapi: {
+    none: '此 API 没有 OpenAPI 文档。',
+    empty: '文档中没有定义接口。',
+    truncated: (limit: number) => `最多显示 ${limit} 个接口，完整文档见 YAML 标签页。`,
+    parameters: '参数',
+    required: '必填',
+    body: '请求体',
+    responses: '响应',
+  },
+};

@@ -1,0 +1,86 @@
+//! An application's key, from which its local credentials and the key for its secrets are derived.
+
+use std::collections::BTreeMap;
+
+use data_encoding::{BASE64, HEXLOWER};
+use dujiang_api::protocol::Secret;
+use dujiang_api::settings::ENCRYPTED_PREFIX;
+use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use ring::hmac::{self, HMAC_SHA256};
+use ring::rand::SystemRandom;
+
+use crate::error::Error;
+
+/// A key that the control plane derives for each application, and gives only to its sidecars and their agents.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ApplicationKey(pub Secret);
+
+impl ApplicationKey {
+    fn derive(&self, label: &str) -> hmac::Tag {
+        hmac::sign(&hmac::Key::new(HMAC_SHA256, self.0.0.as_bytes()), label.as_bytes())
+    }
+
+    /// The password with which the program authenticates to its sidecar and its cache.
+    pub fn token(&self) -> String {
+        HEXLOWER.encode(&self.derive("token").as_ref()[..16])
+    }
+
+    /// Compares with the token, in a time that does not reveal how much of it matches.
+    pub fn is_token(&self, text: &str) -> bool {
+        let digest = |text: &str| self.derive(&format!("comparison/{text}"));
+        digest(text).as_ref() == digest(&self.token()).as_ref()
+    }
+
+    /// The password that only a cache of this generation accepts.
+    pub fn cache_password(&self, generation: &str) -> String {
+        HEXLOWER.encode(self.derive(&format!("cache/{generation}")).as_ref())
+    }
+
+    fn cipher(&self) -> LessSafeKey {
+        LessSafeKey::new(
+            UnboundKey::new(&AES_256_GCM, self.derive("secrets").as_ref()).expect("a digest has 256 bits"),
+        )
+    }
+
+    /// Encrypts a secret with AES-256-GCM and a random nonce. The result is bound to `name`.
+    pub fn encrypt(&self, name: &str, value: &str) -> Result<String, Error> {
+        let failed = |_| Error::Invalid("cannot encrypt a secret".to_owned());
+        let nonce: [u8; NONCE_LEN] = ring::rand::generate(&SystemRandom::new()).map_err(failed)?.expose();
+        let (once, mut data) = (Nonce::assume_unique_for_key(nonce), value.as_bytes().to_vec());
+        self.cipher().seal_in_place_append_tag(once, Aad::from(name), &mut data).map_err(failed)?;
+        Ok(format!("{ENCRYPTED_PREFIX}{}", BASE64.encode(&[&nonce[..], &data].concat())))
+    }
+
+    /// Reverses [`Self::encrypt`]; `None` for a value of another application or name, or an altered one.
+    pub fn decrypt(&self, name: &str, value: &str) -> Option<String> {
+        let mut data = BASE64.decode(value.strip_prefix(ENCRYPTED_PREFIX)?.as_bytes()).ok()?;
+        let (nonce, data) = data.split_first_chunk_mut()?;
+        let plain =
+            self.cipher().open_in_place(Nonce::assume_unique_for_key(*nonce), Aad::from(name), data).ok()?;
+        String::from_utf8(plain.to_vec()).ok()
+    }
+
+    /// Decrypts the values of a `Secret` resource, and omits those that cannot be decrypted.
+    pub fn decrypt_all(&self, secrets: &BTreeMap<String, String>) -> BTreeMap<String, Secret> {
+        secrets
+            .iter()
+            .filter_map(|(name, value)| Some((name.clone(), Secret(self.decrypt(name, value)?))))
+            .collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn secret_is_bound_to_application_and_name() {
+        let [own, other] = ["a", "b"].map(|key| ApplicationKey(Secret(key.to_owned())));
+        let encrypted = own.encrypt("pin", "1234").unwrap();
+        assert_ne!(encrypted, own.encrypt("pin", "1234").unwrap());
+        assert_eq!(own.decrypt("pin", &encrypted).unwrap(), "1234");
+        assert_eq!([other.decrypt("pin", &encrypted), own.decrypt("other", &encrypted)], [None, None]);
+        assert_eq!([own.decrypt("pin", "1234"), own.decrypt("pin", ENCRYPTED_PREFIX)], [None, None]);
+        assert!(own.is_token(&own.token()) && !own.is_token(&other.token()));
+    }
+}

@@ -1,0 +1,148 @@
+//! The admission step for applications, their settings, APIs and subscriptions.
+
+use async_trait::async_trait;
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
+use dujiang_api::settings::{ConfigSpec, ENCRYPTED_PREFIX, SecretSpec};
+use dujiang_api::{AppId, Code, Document, Kind, Object};
+use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::{App, approval_required};
+use dujiang_iaas::Inventory;
+use dujiang_iaas::applications::{DEV_TEST, admit_api_use};
+use dujiang_iaas::kinds::EnvironmentSpec;
+use dujiang_pki::{ApplicationKey, Keyring};
+use jiff::Timestamp;
+
+pub(crate) struct ApplicationAdmission;
+
+#[async_trait]
+impl AdmissionStep for ApplicationAdmission {
+    async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
+        let (caller, old) = (request.caller, request.old.as_ref());
+        let Some(new) = &mut request.new else { return Ok(()) };
+        let needs_approval = match &*new.kind {
+            ApplicationSpec::KIND if !caller.has_certificate() => {
+                let (new, old) =
+                    (typed::<ApplicationSpec>(new)?.spec, old.map(typed).transpose()?.map(|old| old.spec));
+                // All agents of an installation run as root, or none does.
+                check_privileges(&new, old.as_ref(), nix::unistd::geteuid().is_root())?;
+                let behavior = |spec: &ApplicationSpec| {
+                    (spec.template(), spec.hostnames.clone(), spec.routes.clone(), spec.jobs.clone())
+                };
+                old.is_none_or(|old| behavior(&old) != behavior(&new))
+                    && zones(app).await?.application_zone(&new) != DEV_TEST
+            }
+            ConfigSpec::KIND => {
+                let mut config = typed::<ConfigSpec>(new)?;
+                config.status.record(&config.spec.values, &caller.name, Timestamp::now());
+                *new = config.to_document();
+                return Ok(());
+            }
+            SecretSpec::KIND => {
+                *new = encrypt(app, typed(new)?)?.to_document();
+                return Ok(());
+            }
+            ApiSpec::KIND => {
+                let api = typed::<ApiSpec>(new)?.spec;
+                let exposure = |api: &ApiSpec| (api.zone, api.prefixes.clone(), api.hostname.clone());
+                let old = old.map(typed::<ApiSpec>).transpose()?.map(|old| old.spec);
+                // Subscribers keep their access when the zone is removed, so that needs approval too.
+                let was_published = old.as_ref().is_some_and(|old| old.zone.is_some());
+                (admit_api_use(&zones(app).await?, &api, None).map_err(ApiError)? || was_published)
+                    && old.is_none_or(|old| exposure(&old) != exposure(&api))
+            }
+            SubscriptionSpec::KIND if old.is_none_or(|old| old.spec != new.spec) => {
+                let SubscriptionSpec { api, application, .. } = typed(new)?.spec;
+                let api = app.require::<ApiSpec>(&api).await?.spec;
+                admit_api_use(&zones(app).await?, &api, application.as_ref().map(AppId::as_str))
+                    .map_err(ApiError)?
+            }
+            _ => return Ok(()),
+        };
+        // As elsewhere, an administrator works alone until there is an approver.
+        let works_alone = caller.is_administrator() && !approval_required(app, &caller.name).await?;
+        request.needs_approval = Some(needs_approval && !works_alone);
+        Ok(())
+    }
+}
+
+fn typed<K: Kind>(document: &Document) -> ApiResult<Object<K>> {
+    document.typed().map_err(ApiError::internal)
+}
+
+/// The part of the inventory that determines each application's zone.
+pub(crate) async fn zones(app: &App) -> ApiResult<Inventory> {
+    Ok(Inventory::of(&app.documents(&[ApplicationSpec::PLURAL, EnvironmentSpec::PLURAL], None).await?))
+}
+
+pub(crate) fn application_key(app: &App, name: &str) -> ApiResult<ApplicationKey> {
+    let keyring = Keyring::new(app.trust.secret.0.as_bytes());
+    AppId::new(name)
+        .ok()
+        .and_then(|id| keyring.application_key(&id))
+        .ok_or_else(|| ApiError::not_found("Application", name))
+}
+
+/// Rejects the changes with which a user could run code as the platform, or take another application's requests.
+fn check_privileges(
+    new: &ApplicationSpec,
+    old: Option<&ApplicationSpec>,
+    has_own_user: bool,
+) -> ApiResult<()> {
+    let runs_as_platform = new.sdk || new.image.is_none() && !has_own_user;
+    let keeps_routes = |old: &ApplicationSpec| old.shares_default_host() && old.routes == new.routes;
+    let change = if runs_as_platform && old.is_none_or(|old| old.template() != new.template()) {
+        "a program that runs as the platform's user"
+    } else if new.shares_default_host() && !old.is_some_and(keeps_routes) {
+        "routes that are not bound to a hostname"
+    } else {
+        return Ok(());
+    };
+    let detail =
+        format!("changing {change} requires an operator certificate; use one, or edit the platform manifest");
+    Err(ApiError::new(Code::Forbidden, detail))
+}
+
+fn encrypt(app: &App, mut secret: Object<SecretSpec>) -> ApiResult<Object<SecretSpec>> {
+    let key = application_key(app, secret.name())?;
+    for (name, value) in &mut secret.spec.secrets {
+        if !value.starts_with(ENCRYPTED_PREFIX) {
+            *value = key.encrypt(name, value).map_err(ApiError::internal)?;
+        } else if key.decrypt(name, value).is_none() {
+            return Err(ApiError::invalid(format!(
+                "spec.secrets.{name}: was encrypted for another application or key"
+            )));
+        }
+    }
+    Ok(secret)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn users_change_only_isolated_programs_and_their_own_routes() {
+        let spec = |changes: Value| -> ApplicationSpec {
+            let mut spec =
+                json!({"command": "a", "data_centers": [], "instances": 1, "port": 9000, "routes": []});
+            spec.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+            serde_json::from_value(spec).unwrap()
+        };
+        for (old, new, has_own_user, is_allowed) in [
+            (json!({}), json!({"command": "b", "routes": [{"prefix": "/"}]}), true, true),
+            (json!({}), json!({"command": "b"}), false, false),
+            (json!({}), json!({"image": "b"}), false, true),
+            (json!({}), json!({"hostnames": ["*"]}), true, false),
+            (json!({"sdk": true}), json!({"sdk": true, "instances": 2}), true, true),
+            (json!({"sdk": true}), json!({"sdk": true, "args": ["b"]}), true, false),
+            (json!({"sdk": true}), json!({"sdk": true, "routes": [{"prefix": "/"}]}), true, false),
+        ] {
+            let result = check_privileges(&spec(new.clone()), Some(&spec(old)), has_own_user);
+            assert_eq!(result.is_ok(), is_allowed, "{new}");
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Adjusts the number of instances to their load, within the application's bounds and its environment's quota.
+
+use std::collections::BTreeMap;
+use std::convert::Infallible;
+use std::time::{Duration, Instant};
+
+use axum::body::{Body, to_bytes};
+use axum::extract::Request;
+use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::workload::AutoscaleSpec;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::{App, proxy};
+use dujiang_iaas::{Inventory, admission};
+use jiff::Timestamp;
+use serde_json::Value;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+/// The window of a rate: three scrape intervals.
+const WINDOW: Duration = Duration::from_secs(30);
+/// Load within this fraction of the target changes nothing, as in the Horizontal Pod Autoscaler.
+const TOLERANCE: f64 = 0.1;
+/// How long the load must stay low before instances are removed.
+const SCALE_DOWN_DELAY: Duration = Duration::from_secs(60);
+
+/// The recent decisions about one application.
+#[derive(Debug, Default)]
+struct Autoscaler {
+    scaled_at: Option<Instant>,
+    /// Since when fewer instances have sufficed, and the most that were needed in that time.
+    low: Option<(Instant, u16)>,
+}
+
+impl Autoscaler {
+    /// `load` is that of the busiest instance relative to its target; `None` if it is unknown.
+    fn decide(&mut self, spec: AutoscaleSpec, current: u16, load: Option<f64>, now: Instant) -> u16 {
+        // A rate that covers the last change does not describe the current instances.
+        let is_settled = self.scaled_at.is_none_or(|at| now >= at + WINDOW + INTERVAL);
+        let load = load.filter(|load| is_settled && (load - 1.0).abs() > TOLERANCE).unwrap_or(1.0);
+        let needed = (spec.min..spec.max)
+            .find(|count| f64::from(*count) >= f64::from(current) * load)
+            .unwrap_or(spec.max);
+        if needed >= current || current > spec.max {
+            self.low = None;
+            return needed;
+        }
+        let (since, most) = self.low.get_or_insert((now, needed));
+        *most = needed.max(*most);
+        if now >= *since + SCALE_DOWN_DELAY { *most } else { current }
+    }
+}
+
+pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
+    let mut autoscalers = BTreeMap::<_, Autoscaler>::new();
+    loop {
+        tokio::time::sleep(INTERVAL).await;
+        let cache = app.cache();
+        autoscalers.retain(|name, _| cache.applications.contains_key(name));
+        for (name, application) in &cache.applications {
+            let Some(spec) = application.spec.autoscale else { continue };
+            let (autoscaler, load) =
+                (autoscalers.entry(name.clone()).or_default(), load(&app, name.as_str(), spec).await);
+            let needed = autoscaler.decide(spec, application.spec.instances, load, Instant::now());
+            if needed != application.spec.instances && scale(&app, application, needed).await? {
+                *autoscaler = Autoscaler { scaled_at: Some(Instant::now()), low: None };
+            }
+        }
+    }
+}
+
+async fn load(app: &App, name: &str, spec: AutoscaleSpec) -> Option<f64> {
+    let targets = [
+        ("dujiang_sidecar_cpu_seconds_total", spec.cpu_millis.map(|millis| f64::from(millis) / 1e3)),
+        ("dujiang_sidecar_responses_total", spec.requests_per_second.map(f64::from)),
+    ];
+    let queries = targets.iter().filter_map(|(metric, target)| {
+        Some(format!(
+            "sum by (instance) (rate({metric}{{process=\"{name}\"}}[{}s])) / {}",
+            WINDOW.as_secs(),
+            (*target)?
+        ))
+    });
+    let mut highest = None::<f64>;
+    for query in queries.collect::<Vec<_>>() {
+        let query: String =
+            url::form_urlencoded::byte_serialize(format!("max({query})").as_bytes()).collect();
+        let request = Request::get(format!("/api/v1/query?query={query}")).body(Body::empty()).ok()?;
+        let body =
+            to_bytes(proxy::to_collector(app, request).await.ok()?.into_body(), 64 << 10).await.ok()?;
+        let response: Value = serde_json::from_slice(&body).ok()?;
+        let value: f64 = response.pointer("/data/result/0/value/1")?.as_str()?.parse().ok()?;
+        highest = Some(highest.map_or(value, |other| other.max(value)));
+    }
+    highest
+}
+
+/// Stores the count that is nearest to `needed` within the quota. Returns whether that is a change.
+async fn scale(app: &App, cached: &Application, needed: u16) -> ApiResult<bool> {
+    let _lock = app.write_lock.lock().await;
+    let stored = app.resources.get::<ApplicationSpec>(cached.name()).await?;
+    let Some(mut application) = stored.filter(|it| it.metadata.generation == cached.metadata.generation)
+    else {
+        return Ok(false);
+    };
+    let (inventory, old) =
+        (Inventory::of(&app.documents(Inventory::KINDS, None).await?), application.to_document());
+    let current = std::mem::replace(&mut application.spec.instances, needed);
+    while application.spec.instances > current
+        && admission::admit(
+            &inventory,
+            &application.to_document(),
+            Some(&old),
+            Timestamp::now(),
+            &mut String::new,
+        )
+        .is_err()
+    {
+        application.spec.instances -= 1;
+    }
+    if application.spec.instances == current {
+        tracing::warn!(
+            application = cached.name(),
+            current,
+            needed,
+            "the quota does not allow more instances"
+        );
+        return Ok(false);
+    }
+    tracing::info!(application = cached.name(), from = current, to = application.spec.instances, "scaling");
+    application.metadata.generation += 1;
+    app.save(application).await.map(|_| true)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn scales_up_at_once_and_down_after_a_delay() {
+        let spec = AutoscaleSpec { min: 2, max: 8, cpu_millis: None, requests_per_second: Some(1) };
+        let (mut autoscaler, start) = (Autoscaler::default(), Instant::now());
+        for (second, current, load, expected) in [
+            (0, 1, None, 2),
+            (0, 9, None, 8),
+            (0, 4, Some(1.05), 4),
+            (0, 4, Some(1.3), 6),
+            (0, 4, Some(100.0), 8),
+            (10, 8, Some(0.0), 8),
+            (20, 8, None, 8),
+            (30, 8, Some(0.5), 8),
+            (80, 8, Some(0.0), 8),
+            (90, 8, Some(0.0), 4),
+        ] {
+            assert_eq!(
+                autoscaler.decide(spec, current, load, start + Duration::from_secs(second)),
+                expected,
+                "at {second} s"
+            );
+        }
+        autoscaler.scaled_at = Some(start);
+        assert_eq!(autoscaler.decide(spec, 4, Some(2.0), start + INTERVAL), 4);
+    }
+}

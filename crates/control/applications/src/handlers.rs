@@ -1,0 +1,80 @@
+//! Binds a process on a developer's machine to an application in dev/test.
+
+use std::time::Duration;
+
+use axum::extract::{Path, State};
+use dujiang_access::Action;
+use dujiang_api::bindings::{Bindings, LocalBindings};
+use dujiang_api::database_access::DatabaseCredentialsRequest;
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::protocol::{Certificate, Secret};
+use dujiang_api::settings::{ConfigSpec, SecretSpec};
+use dujiang_api::{AppId, Code};
+use dujiang_apiserver::App;
+use dujiang_apiserver::body::Json;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::router::Routes;
+use dujiang_iaas::applications::DEV_TEST;
+use dujiang_pki::{Keyring, SpiffeId};
+use utoipa_axum::routes;
+
+use crate::admission::{application_key, zones};
+
+/// One working day.
+const CERTIFICATE_LIFETIME: Duration = Duration::from_secs(8 * 3600);
+
+pub(crate) fn routes(all: &mut Routes) {
+    all.add(Action::ApplicationsRun, routes!(bind));
+}
+
+/// Issues the credentials of an application in the dev/test zone, for eight hours.
+#[utoipa::path(post, path = "/v1/applications/{name}/bindings", tag = "identities", params(("name" = String, Path,)),
+    request_body = DatabaseCredentialsRequest, responses((status = 200, body = LocalBindings)))]
+async fn bind(
+    State(app): State<App>,
+    Path(name): Path<String>,
+    Json(body): Json<DatabaseCredentialsRequest>,
+) -> ApiResult<axum::Json<LocalBindings>> {
+    let (spec, cache) = (app.require::<ApplicationSpec>(&name).await?.spec, app.cache());
+    if spec.sdk || zones(&app).await?.application_zone(&spec) != DEV_TEST {
+        return Err(ApiError::new(
+            Code::Forbidden,
+            format!("{name} is not an application with a sidecar in the dev/test zone"),
+        ));
+    }
+    let units = || cache.units.iter().filter(|(_, unit)| unit.spec.application.as_str() == name);
+    // The cache that deployed instances use is at the unit's home.
+    let home = units().find_map(|(_, unit)| unit.status.host_in(&unit.status.home));
+    let hosts = cache
+        .hosts
+        .iter()
+        .filter(|(id, host)| spec.data_centers.contains(&host.spec.dc) && app.is_reporting(id));
+    let nearest = hosts.min_by_key(|(id, _)| Some(*id) != home);
+    let (id, host) =
+        nearest.ok_or_else(|| ApiError::new(Code::Rejected, format!("no host of {name} is reporting")))?;
+    let (ca, keyring, key) =
+        (&app.trust.ca, Keyring::new(app.trust.secret.0.as_bytes()), application_key(&app, &name)?);
+    let application = AppId::new(&name).map_err(ApiError::internal)?;
+    let identity = SpiffeId::application(ca.platform(), &host.spec.dc, &application).on(id);
+    let certificate = ca.sign_for(&body.request, &identity, &[], CERTIFICATE_LIFETIME);
+    let secrets = app.resources.get::<SecretSpec>(&name).await?.map(|it| it.spec).unwrap_or_default();
+    Ok(axum::Json(LocalBindings {
+        certificate: Certificate {
+            certificate: certificate.map_err(|error| ApiError::invalid(format!("request: {error}")))?,
+            ca_certificate: ca.certificate().to_owned(),
+            revocation_list: String::new(),
+        },
+        config: app.resources.get::<ConfigSpec>(&name).await?.map(|it| it.spec.values).unwrap_or_default(),
+        secrets: key.decrypt_all(&secrets.secrets),
+        bindings: Bindings {
+            key: key.0,
+            passwords: units()
+                .map(|(unit, _)| (unit.clone(), Secret(keyring.password(unit, &name))))
+                .collect(),
+            gateway: host.spec.gateway_admin_address(),
+            mesh: host.spec.mesh_address(),
+            cache: spec.cache.map(|_| host.spec.socket(spec.cache_port())),
+            jobs: Vec::new(),
+        },
+    }))
+}

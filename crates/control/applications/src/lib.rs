@@ -1,0 +1,17 @@
+//! The application service of the control plane: rollouts, autoscaling, settings and API publication.
+
+mod admission;
+mod autoscaler;
+mod controller;
+mod handlers;
+mod rollout;
+
+use dujiang_apiserver::Extensions;
+
+/// Adds the service to an API server.
+pub fn register(extensions: &mut Extensions) {
+    extensions.admission.push(Box::new(admission::ApplicationAdmission));
+    handlers::routes(&mut extensions.routes);
+    extensions.controller("rollout controller", controller::run);
+    extensions.controller("autoscaler", autoscaler::run);
+}

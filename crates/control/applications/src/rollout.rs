@@ -1,0 +1,295 @@
+//! The rollout state machine. In one data center at a time it starts the new instances beside the old ones, switches
+//! the routes once all are ready, and stops the old ones once no gateway uses them.
+
+use std::collections::BTreeMap;
+
+use dujiang_api::instances::{
+    ApplicationStatus, DataCenterInstances, Endpoint, InstanceRevision, InstanceSet, UPDATED,
+};
+use dujiang_api::platform::Application;
+use dujiang_api::report::InstanceReport;
+use dujiang_api::{Condition, ConditionStatus, DcId, HostId};
+use jiff::{SignedDuration, Timestamp};
+
+/// Instances that are not ready after this long are reported as failed. The rollout continues if they become ready.
+const READINESS_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
+
+/// What a host last reported about one application.
+#[derive(Debug)]
+pub(crate) struct HostState {
+    pub(crate) name: HostId,
+    /// By instance number.
+    pub(crate) instances: BTreeMap<u16, InstanceReport>,
+    /// Whether its gateway has the current routing table, or is down.
+    pub(crate) has_current_routes: bool,
+}
+
+/// Whether the current spec has been ready in every data center.
+pub(crate) fn is_complete(Application { metadata, status, .. }: &Application) -> bool {
+    status.observed_generation == metadata.generation
+        && status.conditions.iter().any(|it| it.status == ConditionStatus::True)
+}
+
+/// The status after one step. A data center without a reporting host is passed over until it has one.
+pub(crate) fn advance(
+    application: &Application,
+    hosts: &BTreeMap<DcId, Vec<HostState>>,
+    now: Timestamp,
+) -> ApplicationStatus {
+    let (spec, generation, mut status) =
+        (&application.spec, application.metadata.generation, application.status.clone());
+    let template = spec.template();
+    let revision =
+        status.revisions.iter().find(|it| it.template == template).map_or(generation, |it| it.number);
+    if status.template(revision).is_none() {
+        status.revisions.push(InstanceRevision { number: revision, template });
+    }
+    status.data_centers.retain(|dc, _| spec.data_centers.contains(dc));
+    for dc in &spec.data_centers {
+        let initial = DataCenterInstances { serving: InstanceSet { revision, first: 0 }, idle: None };
+        status.data_centers.entry(dc.clone()).or_insert(initial);
+    }
+    let previous = status.conditions.pop().filter(|_| status.observed_generation == generation);
+    let rollout = Rollout { application, revision, previous: previous.as_ref(), now };
+    let mut reporting =
+        status.data_centers.iter_mut().filter_map(|(dc, state)| Some((dc, state, hosts.get(dc)?)));
+    let progress = reporting.find_map(|(dc, state, hosts)| rollout.step(dc, state, hosts));
+    let absent = spec.data_centers.iter().find(|dc| !hosts.contains_key(*dc));
+    let (state, reason) = progress
+        .or_else(|| absent.map(|dc| (ConditionStatus::Unknown, format!("no host in {dc} is reporting"))))
+        .unwrap_or_else(|| (ConditionStatus::True, format!("revision {revision} runs in all data centers")));
+    let since = previous.filter(|it| it.reason == reason).map_or(now, |it| it.since);
+    status.conditions = vec![Condition { kind: UPDATED.to_owned(), status: state, reason, since }];
+    status.observed_generation = generation;
+    let sets = || status.data_centers.values().flat_map(|it| it.idle.into_iter().chain([it.serving]));
+    status.revisions.retain(|it| it.number == revision || sets().any(|set| set.revision == it.number));
+    status
+}
+
+/// Replaces each host's Pods of a revision by the ready ones that it reports. If it reports none, the last ones are kept:
+/// its agent may have restarted or lost the cluster, and gateways probe them anyway.
+pub(crate) fn update_endpoints(status: &mut ApplicationStatus, hosts: &BTreeMap<DcId, Vec<HostState>>) {
+    let runs_pods = |revision| status.template(revision).is_some_and(|template| template.image.is_some());
+    let reports =
+        hosts.values().flatten().flat_map(|host| host.instances.values().map(move |report| (host, report)));
+    let ready = reports.filter(|(_, report)| report.ready);
+    let mut endpoints: Vec<_> = ready
+        .map(|(host, it)| Endpoint { host: host.name.clone(), revision: it.revision, address: it.address })
+        .collect();
+    let is_replaced =
+        |old: &Endpoint| endpoints.iter().any(|new| (&new.host, new.revision) == (&old.host, old.revision));
+    endpoints.extend(status.endpoints.iter().filter(|old| !is_replaced(old)).cloned().collect::<Vec<_>>());
+    endpoints.retain(|endpoint| runs_pods(endpoint.revision));
+    endpoints.sort();
+    status.endpoints = endpoints;
+}
+
+struct Rollout<'a> {
+    application: &'a Application,
+    revision: u64,
+    previous: Option<&'a Condition>,
+    now: Timestamp,
+}
+
+impl Rollout<'_> {
+    /// Advances one data center. Returns the condition's status and reason, or `None` if it is done.
+    fn step(
+        &self,
+        dc: &DcId,
+        state: &mut DataCenterInstances,
+        hosts: &[HostState],
+    ) -> Option<(ConditionStatus, String)> {
+        let revision = self.revision;
+        match state.idle {
+            None if state.serving.revision == revision => return self.not_ready(dc, state.serving, hosts),
+            None => state.idle = Some(state.serving.successor(revision)),
+            Some(new) if new.revision == revision => {
+                if let Some(waiting) = self.not_ready(dc, new, hosts) {
+                    return Some(waiting);
+                }
+                *state = DataCenterInstances { serving: new, idle: Some(state.serving) };
+            }
+            Some(_) if hosts.iter().all(|host| host.has_current_routes) => state.idle = None,
+            Some(_) => {}
+        }
+        Some((ConditionStatus::Unknown, format!("replacing the instances in {dc}")))
+    }
+
+    /// Why the set is not ready on all hosts, if it is not.
+    fn not_ready(
+        &self,
+        dc: &DcId,
+        set: InstanceSet,
+        hosts: &[HostState],
+    ) -> Option<(ConditionStatus, String)> {
+        let numbers = set.numbers(self.application.spec.instances);
+        let instances = hosts.iter().flat_map(|host| {
+            let report = |number| host.instances.get(&number).filter(|it| it.revision == set.revision);
+            numbers.clone().map(move |number| (host, number, report(number)))
+        });
+        let waiting = instances.filter(|(.., report)| report.is_none_or(|it| !it.ready));
+        let (host, number, report) =
+            waiting.min_by_key(|(.., report)| report.is_none_or(|it| it.failure.is_none()))?;
+        let (starting, failed) = (
+            format!("revision {} is starting in {dc}", set.revision),
+            format!("revision {} fails in {dc}:", set.revision),
+        );
+        // The first cause is kept, so that a crash loop does not rewrite the status.
+        if let Some(previous) = self.previous.filter(|it| it.reason.starts_with(&failed)) {
+            return Some((ConditionStatus::False, previous.reason.clone()));
+        }
+        let is_late =
+            self.previous.is_some_and(|it| it.reason == starting && it.since + READINESS_TIMEOUT < self.now);
+        let late = || format!("is not ready: {}", report.map_or("it has not started", |it| &it.note));
+        let log = report.and_then(|it| it.log_tail.as_ref()).filter(|log| !log.is_empty());
+        let log = log.map(|log| format!("; last log lines:\n{log}")).unwrap_or_default();
+        Some(match report.and_then(|it| it.failure.clone()).or_else(|| is_late.then(late)) {
+            Some(cause) => (
+                ConditionStatus::False,
+                format!("{failed} {}-{number} on {} {cause}{log}", self.application.name(), host.name),
+            ),
+            None => (ConditionStatus::Unknown, starting),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_api::Kind as _;
+    use dujiang_api::platform::ApplicationSpec;
+    use serde_json::json;
+
+    use super::*;
+
+    /// Two data centers with one host each, whose agents start instances at once.
+    struct Platform {
+        application: Application,
+        down: Option<&'static str>,
+        has_current_routes: bool,
+        now: Timestamp,
+    }
+
+    impl Platform {
+        fn new() -> Self {
+            let spec = json!({"command": "v1", "data_centers": ["a", "b"], "instances": 2, "port": 9000, "routes": []});
+            let (spec, now): (ApplicationSpec, _) =
+                (serde_json::from_value(spec).unwrap(), Timestamp::UNIX_EPOCH);
+            let application = Application::new("shop", spec.clone(), spec.initial_status(now));
+            Self { application, down: None, has_current_routes: true, now }
+        }
+
+        fn deploy(&mut self, command: &str) {
+            command.clone_into(&mut self.application.spec.command);
+            self.application.metadata.generation += 1;
+        }
+
+        fn command(&self, set: InstanceSet) -> &str {
+            &self.application.status.template(set.revision).unwrap().command
+        }
+
+        fn host(&self, dc: &DcId, state: DataCenterInstances) -> HostState {
+            let instances = state.idle.into_iter().chain([state.serving]).flat_map(|set| {
+                let report = InstanceReport {
+                    address: "127.0.0.1:1".parse().unwrap(),
+                    ready: self.command(set).starts_with('v'),
+                    pid: None,
+                    starts: 1,
+                    note: "probe failed".to_owned(),
+                    revision: set.revision,
+                    log_tail: None,
+                    failure: (self.command(set) == "crash").then(|| format!("exited at {}", self.now)),
+                };
+                set.numbers(2).map(move |number| (number, report.clone()))
+            });
+            HostState {
+                name: dc.into(),
+                instances: instances.collect(),
+                has_current_routes: self.has_current_routes,
+            }
+        }
+
+        /// Runs for 100 seconds, and returns the serving commands and the condition.
+        fn run(&mut self) -> (Vec<&str>, &Condition) {
+            for _ in 0..100 {
+                let states = self
+                    .application
+                    .status
+                    .data_centers
+                    .iter()
+                    .filter(|(dc, _)| Some(dc.as_str()) != self.down);
+                let hosts = states.map(|(dc, state)| (dc.clone(), vec![self.host(dc, *state)])).collect();
+                self.now += SignedDuration::from_secs(1);
+                self.application.status = advance(&self.application, &hosts, self.now);
+                let states = || self.application.status.data_centers.values();
+                assert!(
+                    states().all(|state| self.command(state.serving).starts_with('v')),
+                    "a broken revision serves"
+                );
+                assert!(
+                    states().filter(|state| state.idle.is_some()).count() <= 1,
+                    "two data centers change at once"
+                );
+            }
+            let status = &self.application.status;
+            (
+                status.data_centers.values().map(|state| self.command(state.serving)).collect(),
+                &status.conditions[0],
+            )
+        }
+    }
+
+    #[test]
+    fn old_revision_serves_until_a_working_one_is_deployed() {
+        let mut platform = Platform::new();
+        for (command, cause) in
+            [("crash", "exited at 1970-01-01T00:00:01Z"), ("hang", "is not ready: probe failed")]
+        {
+            platform.deploy(command);
+            let (serving, condition) = platform.run();
+            assert_eq!((serving, condition.status), (vec!["v1", "v1"], ConditionStatus::False));
+            assert!(
+                condition.reason.ends_with(&format!("fails in a: shop-32 on a {cause}")),
+                "{}",
+                condition.reason
+            );
+        }
+        platform.deploy("v2");
+        assert_eq!(platform.run().0, ["v2", "v2"]);
+        assert!(is_complete(&platform.application) && platform.application.status.revisions.len() == 1);
+    }
+
+    #[test]
+    fn old_instances_wait_for_gateways_and_can_serve_again() {
+        let mut platform = Platform { has_current_routes: false, ..Platform::new() };
+        platform.deploy("v2");
+        assert_eq!(platform.run().0, ["v2", "v1"]);
+        platform.deploy("v1");
+        platform.has_current_routes = true;
+        assert_eq!(platform.run().0, ["v1", "v1"]);
+        assert!(is_complete(&platform.application));
+    }
+
+    #[test]
+    fn endpoints_outlast_an_empty_report() {
+        let mut platform = Platform::new();
+        platform.application.status.revisions[0].template.image = Some("shop".to_owned());
+        let (dc, mut status) = ("a".parse().unwrap(), platform.application.status.clone());
+        let mut hosts =
+            BTreeMap::from([(DcId::clone(&dc), vec![platform.host(&dc, status.instances_in(&dc))])]);
+        for (reported, kept) in [(2, 2), (0, 2)] {
+            hosts.get_mut(&dc).unwrap()[0].instances.retain(|number, _| *number < reported);
+            update_endpoints(&mut status, &hosts);
+            assert_eq!(status.endpoints.len(), kept);
+        }
+    }
+
+    #[test]
+    fn unreachable_data_center_is_updated_when_it_returns() {
+        let mut platform = Platform { down: Some("a"), ..Platform::new() };
+        platform.deploy("v2");
+        assert_eq!(platform.run().0, ["v1", "v2"]);
+        assert!(!is_complete(&platform.application));
+        platform.down = None;
+        assert_eq!(platform.run().0, ["v2", "v2"]);
+    }
+}

@@ -1,0 +1,135 @@
+//! The contract between an agent, a sidecar and an application's program.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::protocol::{Certificate, Secret};
+use crate::workload::JobSpec;
+use crate::{AppId, DcId, Epoch, HostId, Revision, UnitId};
+
+/// The file with the [`Bindings`], which only the sidecar can read.
+pub const BINDINGS_FILE: &str = "bindings.json";
+/// The program's configuration, a JSON object of strings. It is replaced atomically when it changes.
+pub const CONFIG_FILE: &str = "config.json";
+/// The program's secrets, in the same format.
+pub const SECRETS_FILE: &str = "secrets.json";
+
+/// Everything that a sidecar needs besides its certificate. It concerns one application only.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Bindings {
+    /// The application's key, from which the program's credentials are derived.
+    pub key: Secret,
+    /// The application's database password in each of its units.
+    pub passwords: BTreeMap<UnitId, Secret>,
+    /// The admin address of the host's gateway, which serves the [`UnitAssignments`].
+    #[schema(value_type = String)]
+    pub gateway: SocketAddr,
+    /// The mesh address of that gateway, for service calls.
+    #[schema(value_type = String)]
+    pub mesh: SocketAddr,
+    /// The application's cache on the host.
+    #[schema(value_type = Option<String>)]
+    pub cache: Option<SocketAddr>,
+    /// Scheduled jobs.
+    pub jobs: Vec<JobSpec>,
+}
+
+/// Response to `POST /v1/applications/{name}/bindings`: what `dujiang app run` needs to act as an instance.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+pub struct LocalBindings {
+    /// A short-lived certificate of the application.
+    pub certificate: Certificate,
+    /// The bindings, without jobs.
+    pub bindings: Bindings,
+    /// The configuration.
+    pub config: BTreeMap<String, String>,
+    /// The secrets, in plain text.
+    pub secrets: BTreeMap<String, Secret>,
+}
+
+/// Response to a gateway's `GET /v1/units`: where the calling application's units are.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnitAssignments {
+    /// Version of the routing table.
+    pub version: Revision,
+    /// By unit.
+    pub units: BTreeMap<UnitId, UnitAssignment>,
+}
+
+/// The location of one unit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct UnitAssignment {
+    /// Its epoch.
+    pub epoch: Epoch,
+    /// Whether its home is the gateway's host.
+    pub is_local: bool,
+    /// Its primary; `None` while the unit moves.
+    pub database: Option<DatabaseRoute>,
+}
+
+/// The location of a unit's primary.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DatabaseRoute {
+    /// Its data center, which its certificate must name.
+    pub dc: DcId,
+    /// Its address.
+    #[schema(value_type = String)]
+    pub address: SocketAddr,
+}
+
+/// Identifies the content of a host's cache by the units whose home it is. The cache is emptied when this changes.
+pub fn cache_generation<'a>(host: &HostId, local_units: impl Iterator<Item = (&'a UnitId, Epoch)>) -> String {
+    local_units.fold(host.to_string(), |generation, (unit, epoch)| format!("{generation} {unit}@{epoch}"))
+}
+
+/// The loopback ports of one instance.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub struct Ports {
+    /// The program's own.
+    pub program: u16,
+    /// The sidecar's PostgreSQL endpoint.
+    pub database: u16,
+    /// The sidecar's cache endpoint.
+    pub cache: u16,
+    /// The sidecar's endpoint for service calls.
+    pub services: u16,
+}
+
+impl Ports {
+    /// The ports within a Pod, which has its own loopback interface.
+    pub const POD: Self = Self { program: 18_080, database: 18_081, cache: 18_082, services: 18_083 };
+
+    /// The variables that a program gets. `token` authenticates it to its sidecar, and `dir` holds its settings.
+    pub fn environment(
+        self,
+        name: &str,
+        services: &[AppId],
+        token: &str,
+        dir: &str,
+    ) -> BTreeMap<String, String> {
+        let Self { program, database, cache, services: port } = self;
+        let variables = [
+            ("HOST", "127.0.0.1".to_owned()),
+            ("PORT", program.to_string()),
+            ("DATABASE_URL", format!("postgresql://{name}:{token}@127.0.0.1:{database}/{name}")),
+            (
+                "JDBC_DATABASE_URL",
+                format!("jdbc:postgresql://127.0.0.1:{database}/{name}?user={name}&password={token}"),
+            ),
+            ("REDIS_URL", format!("redis://:{token}@127.0.0.1:{cache}")),
+            ("CONFIG_FILE", format!("{dir}/{CONFIG_FILE}")),
+            ("SECRETS_FILE", format!("{dir}/{SECRETS_FILE}")),
+            ("OTEL_SERVICE_NAME", name.to_owned()),
+            ("OTEL_PROPAGATORS", "tracecontext,baggage".to_owned()),
+            ("OTEL_TRACES_SAMPLER", "parentbased_always_off".to_owned()),
+        ];
+        let urls = services.iter().map(|service| {
+            let variable = format!("SERVICE_{}_URL", service.as_str().to_uppercase().replace('-', "_"));
+            (variable, format!("http://127.0.0.1:{port}/{token}/{service}"))
+        });
+        variables.map(|(name, value)| (name.to_owned(), value)).into_iter().chain(urls).collect()
+    }
+}

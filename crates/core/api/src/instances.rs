@@ -1,0 +1,123 @@
+//! What an application's instances run, and which revision of it runs in each data center.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::{AppId, Condition, DcId, HostId};
+
+/// The most instances per host, and the offset between the instance numbers of two revisions.
+pub const INSTANCES_MAX: u16 = 32;
+/// The condition that is true once the current spec has been ready in every data center.
+pub const UPDATED: &str = "Updated";
+/// The environment variable in which an agent passes an [`InstanceTemplate`] to a sidecar, as JSON.
+pub const ENV_TEMPLATE: &str = "DUJIANG_TEMPLATE";
+
+/// The fields of an application's spec whose change replaces its instances.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct InstanceTemplate {
+    /// The executable.
+    pub command: String,
+    /// The container image; `None` for a process.
+    pub image: Option<String>,
+    /// Its arguments.
+    pub args: Vec<String>,
+    /// Extra environment.
+    pub env: BTreeMap<String, String>,
+    /// Text files in the working directory, by relative path.
+    pub files: BTreeMap<String, String>,
+    /// Path of the readiness probe.
+    pub probe: Option<String>,
+    /// Memory limit in MiB.
+    pub memory_mib: Option<u32>,
+    /// CPU limit in thousandths of a core.
+    pub cpu_millis: Option<u32>,
+    /// The applications that it calls.
+    pub services: Vec<AppId>,
+}
+
+/// The instances of one revision on each host of a data center.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct InstanceSet {
+    /// The revision.
+    pub revision: u64,
+    /// The number of the first instance: 0 or [`INSTANCES_MAX`]. Numbers determine names and ports.
+    pub first: u16,
+}
+
+impl InstanceSet {
+    /// The numbers of `count` instances.
+    pub fn numbers(self, count: u16) -> std::ops::Range<u16> {
+        self.first..self.first + count
+    }
+
+    /// A set of another revision that can run beside this one.
+    #[must_use]
+    pub fn successor(self, revision: u64) -> Self {
+        Self { revision, first: if self.first == 0 { INSTANCES_MAX } else { 0 } }
+    }
+}
+
+/// The instances in one data center.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DataCenterInstances {
+    /// The set that receives requests.
+    pub serving: InstanceSet,
+    /// A set that runs without requests: one that is starting, or one that was just replaced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub idle: Option<InstanceSet>,
+}
+
+/// A version of the instance template.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct InstanceRevision {
+    /// The generation of the spec that introduced it.
+    pub number: u64,
+    /// The template.
+    pub template: InstanceTemplate,
+}
+
+/// A ready Pod.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+pub struct Endpoint {
+    /// The host whose agent manages it, and whose gateway sends it requests.
+    pub host: HostId,
+    /// The revision that it runs.
+    pub revision: u64,
+    /// Its address.
+    #[schema(value_type = String)]
+    pub address: SocketAddr,
+}
+
+/// Status of an application.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct ApplicationStatus {
+    /// The generation of the spec that the conditions describe.
+    pub observed_generation: u64,
+    /// The revisions that run or are about to.
+    pub revisions: Vec<InstanceRevision>,
+    /// The instances by data center.
+    pub data_centers: BTreeMap<DcId, DataCenterInstances>,
+    /// The ready Pods, whose addresses cannot be derived.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub endpoints: Vec<Endpoint>,
+    /// The `Updated` condition: `Unknown` while a rollout progresses, and `False` if it fails.
+    pub conditions: Vec<Condition>,
+}
+
+impl ApplicationStatus {
+    /// The instances in a data center. One that has no entry yet runs the spec, as revision 0.
+    pub fn instances_in(&self, dc: &DcId) -> DataCenterInstances {
+        let initial = DataCenterInstances { serving: InstanceSet { revision: 0, first: 0 }, idle: None };
+        self.data_centers.get(dc).copied().unwrap_or(initial)
+    }
+
+    /// The template of a revision.
+    pub fn template(&self, revision: u64) -> Option<&InstanceTemplate> {
+        self.revisions.iter().find(|it| it.number == revision).map(|it| &it.template)
+    }
+}

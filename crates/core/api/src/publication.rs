@@ -1,0 +1,230 @@
+//! The `Api` and `Subscription` kinds: the catalog of APIs, and who may call them.
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+use crate::platform::{ApplicationSpec, Empty};
+use crate::settings::scope_of;
+use crate::{AccessClass, AppId, FieldErrors, Kind, Object, Reference, Resource, ResourceSet, Scope};
+
+const OPENAPI_BYTES_MAX: usize = 192 << 10;
+
+/// One version of an application's API, as an entry of the catalog.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ApiSpec {
+    /// The application that serves it. Cannot change.
+    pub application: AppId,
+    /// Its version, such as `v1`.
+    pub version: String,
+    /// The responsible team or person.
+    pub owner: String,
+    /// What it is for.
+    #[serde(default)]
+    pub description: String,
+    /// The path prefixes that subscribers may call.
+    pub prefixes: Vec<String>,
+    /// The zone to which it is published, after approval. Until then, only dev/test applications can subscribe to it, and
+    /// only if it is in dev/test itself.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub zone: Option<PublicationZone>,
+    /// The hostname under which gateways serve it to the holders of API keys.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hostname: Option<String>,
+    /// Deprecates it: it accepts no new subscriptions, and responses announce this end of life (RFC 8594).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub sunset: Option<Timestamp>,
+    /// Its OpenAPI document.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<Object>)]
+    pub openapi: Option<Value>,
+}
+
+/// The audience of a published API.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum PublicationZone {
+    /// The platform's production applications.
+    Internal,
+    /// Also consumers outside the platform, which use API keys.
+    Dmz,
+}
+
+/// The permission of one consumer to call one API.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SubscriptionSpec {
+    /// The API.
+    pub api: String,
+    /// A consuming application, which its certificate identifies.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub application: Option<AppId>,
+    /// For a consumer outside the platform, the SHA-256 of its API key in hexadecimal.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub key_sha256: Option<String>,
+    /// The rate limit at each gateway.
+    pub requests_per_second: u32,
+}
+
+/// Checks that `hostname` is a DNS name that no application other than `owner` has, and no API of another.
+pub(crate) fn check_hostname(hostname: &str, owner: &str, others: &ResourceSet) -> Result<(), String> {
+    let is_label = |label: &str| {
+        let is_allowed = |byte: u8| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-');
+        (1..=63).contains(&label.len()) && label.bytes().all(is_allowed) && label.trim_matches('-') == label
+    };
+    let has_domain = hostname.rsplit_once('.').is_some_and(|(_, last)| last.starts_with(char::is_alphabetic));
+    if !(has_domain && hostname.len() <= 253 && hostname.split('.').all(is_label)) {
+        return Err(format!("{hostname:?} is not a lowercase DNS name, such as shop.example"));
+    }
+    let applications = others.list::<ApplicationSpec>();
+    let has_it = |spec: &ApplicationSpec| spec.dns_names().iter().any(|name| name == hostname);
+    let application = applications.iter().find(|it| it.name() != owner && has_it(&it.spec));
+    let apis = others.list::<ApiSpec>();
+    let api = apis
+        .iter()
+        .find(|it| it.spec.application.as_str() != owner && it.spec.hostname.as_deref() == Some(hostname));
+    match application.map(Resource::name).or(api.map(|it| it.spec.application.as_str())) {
+        Some(other) => Err(format!("{hostname} belongs to {other}")),
+        None => Ok(()),
+    }
+}
+
+impl Kind for ApiSpec {
+    type Status = Empty;
+
+    const KIND: &'static str = "Api";
+    const PLURAL: &'static str = "apis";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Application", "/spec/application"),
+        ("Version", "/spec/version"),
+        ("Owner", "/spec/owner"),
+        ("Zone", "/spec/zone"),
+        ("Sunset", "/spec/sunset"),
+    ];
+    const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL, Self::PLURAL];
+    const ACCESS: AccessClass = AccessClass::Workload;
+
+    fn initial_status(&self, _: Timestamp) -> Empty {
+        Empty {}
+    }
+
+    fn validate(
+        new: &Object<Self>,
+        old: Option<&Object<Self>>,
+        others: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
+        let spec = &new.spec;
+        errors.require(
+            old.is_none_or(|old| old.spec.application == spec.application),
+            "spec.application",
+            "cannot change",
+        );
+        errors.length("spec.version", spec.version.len(), 1..=32);
+        errors.length("spec.owner", spec.owner.len(), 1..=128);
+        errors.length("spec.description", spec.description.len(), 0..=1_024);
+        errors.length("spec.prefixes", spec.prefixes.len(), 1..=32);
+        errors.require(
+            spec.prefixes.iter().all(|it| it.starts_with('/')),
+            "spec.prefixes",
+            "must start with '/'",
+        );
+        if let Some(hostname) = &spec.hostname {
+            errors.check("spec.hostname", check_hostname(hostname, spec.application.as_str(), others));
+            let application = others.get::<ApplicationSpec>(spec.application.as_str());
+            let is_public = application.is_some_and(|it| it.spec.dns_names().contains(hostname));
+            errors.require(
+                !is_public,
+                "spec.hostname",
+                "the application serves it without API keys; choose another",
+            );
+            errors.require(spec.zone == Some(PublicationZone::Dmz), "spec.hostname", "requires `zone: dmz`");
+        }
+        if let Some(openapi) = &spec.openapi {
+            let is_document = openapi["openapi"].is_string() && openapi["paths"].is_object();
+            errors.require(
+                is_document,
+                "spec.openapi",
+                "must be an OpenAPI 3 document with `openapi` and `paths`",
+            );
+            errors.require(openapi.to_string().len() <= OPENAPI_BYTES_MAX, "spec.openapi", "exceeds 192 KiB");
+        }
+    }
+
+    fn references(api: &Object<Self>) -> Vec<Reference> {
+        vec![Reference::to::<ApplicationSpec>("spec.application", &api.spec.application)]
+    }
+
+    fn scope(api: &Object<Self>) -> Scope {
+        scope_of(api.spec.application.as_str())
+    }
+}
+
+impl Kind for SubscriptionSpec {
+    type Status = Empty;
+
+    const KIND: &'static str = "Subscription";
+    const PLURAL: &'static str = "subscriptions";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("API", "/spec/api"),
+        ("Application", "/spec/application"),
+        ("Requests per second", "/spec/requests_per_second"),
+    ];
+    const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL, ApiSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::Workload;
+
+    fn initial_status(&self, _: Timestamp) -> Empty {
+        Empty {}
+    }
+
+    fn validate(
+        new: &Object<Self>,
+        old: Option<&Object<Self>>,
+        others: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
+        let spec = &new.spec;
+        errors.range("spec.requests_per_second", spec.requests_per_second, 1..=1_000_000);
+        errors.require(old.is_none_or(|old| old.spec.api == spec.api), "spec.api", "cannot change");
+        errors.require(
+            spec.application.is_some() != spec.key_sha256.is_some(),
+            "spec",
+            "needs either application or key_sha256",
+        );
+        let Some(api) = others.get::<ApiSpec>(&spec.api) else { return };
+        errors.require(
+            old.is_some() || api.spec.sunset.is_none(),
+            "spec.api",
+            "is deprecated; subscribe to a later version",
+        );
+        if let Some(digest) = &spec.key_sha256 {
+            let is_digest =
+                digest.len() == 64 && digest.bytes().all(|it| matches!(it, b'0'..=b'9' | b'a'..=b'f'));
+            errors.require(is_digest, "spec.key_sha256", "must be 64 lowercase hexadecimal digits");
+            errors.require(
+                api.spec.hostname.is_some(),
+                "spec.api",
+                "is not published to the DMZ under a hostname",
+            );
+            // The name is the caller's identity.
+            let is_taken = others.document(ApplicationSpec::KIND, new.name()).is_some();
+            errors.require(!is_taken, "metadata.name", "is the name of an application");
+        }
+    }
+
+    fn references(subscription: &Object<Self>) -> Vec<Reference> {
+        let consumer = subscription
+            .spec
+            .application
+            .iter()
+            .map(|it| Reference::to::<ApplicationSpec>("spec.application", it));
+        consumer.chain([Reference::to::<ApiSpec>("spec.api", &subscription.spec.api)]).collect()
+    }
+
+    fn scope(subscription: &Object<Self>) -> Scope {
+        subscription.spec.application.as_ref().map(|it| scope_of(it.as_str())).unwrap_or_default()
+    }
+}

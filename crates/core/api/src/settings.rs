@@ -1,0 +1,132 @@
+//! The `Config` and `Secret` kinds: settings that an application's instances reload while they run.
+
+use std::collections::BTreeMap;
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::platform::{ApplicationSpec, Empty};
+use crate::{AccessClass, FieldErrors, Kind, Object, Reference, ResourceSet, Scope};
+
+/// Marks a value that the API server has encrypted.
+pub const ENCRYPTED_PREFIX: &str = "encrypted:";
+/// Versions kept for rollback. With the size limit, they fit in one store value.
+const HISTORY_MAX: usize = 10;
+const BYTES_MAX: usize = 16 << 10;
+
+/// An application's configuration, named after it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ConfigSpec {
+    /// The content of the application's `CONFIG_FILE`.
+    pub values: BTreeMap<String, String>,
+}
+
+/// The recent versions of a configuration.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ConfigStatus {
+    /// Newest first; the first is current.
+    pub history: Vec<ConfigVersion>,
+}
+
+/// One version of a configuration.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ConfigVersion {
+    /// Its number, counted from 1.
+    pub version: u64,
+    /// Its values.
+    pub values: BTreeMap<String, String>,
+    /// Its author.
+    pub by: String,
+    /// When it was stored.
+    #[schema(value_type = String, format = DateTime)]
+    pub at: Timestamp,
+}
+
+impl ConfigStatus {
+    /// Adds a version unless the values are the current ones, and drops the oldest beyond ten.
+    pub fn record(&mut self, values: &BTreeMap<String, String>, by: &str, at: Timestamp) {
+        let current = self.history.first();
+        if current.is_none_or(|current| current.values != *values) {
+            let version = current.map_or(1, |current| current.version + 1);
+            self.history.insert(0, ConfigVersion { version, values: values.clone(), by: by.to_owned(), at });
+            self.history.truncate(HISTORY_MAX);
+        }
+    }
+}
+
+/// An application's secrets, named after it.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SecretSpec {
+    /// The content of the application's `SECRETS_FILE`. The API stores and returns the values encrypted.
+    pub secrets: BTreeMap<String, String>,
+}
+
+fn validate(field: &str, values: &BTreeMap<String, String>, errors: &mut FieldErrors) {
+    let is_key = |key: &String| {
+        !key.is_empty() && key.bytes().all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it))
+    };
+    errors.require(values.keys().all(is_key), field, "a key consists of letters, digits, '.', '_' and '-'");
+    errors.require(serde_json::json!(values).to_string().len() <= BYTES_MAX, field, "exceeds 16 KiB");
+}
+
+/// The scope of a resource that belongs to an application.
+pub(crate) fn scope_of(application: &str) -> Scope {
+    Scope { target: Some(ApplicationSpec::key(application)), ..Scope::default() }
+}
+
+impl Kind for ConfigSpec {
+    type Status = ConfigStatus;
+
+    const KIND: &'static str = "Config";
+    const PLURAL: &'static str = "configs";
+    const COLUMNS: &'static [(&'static str, &'static str)] =
+        &[("Version", "/status/history/0/version"), ("Changed by", "/status/history/0/by")];
+    const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::Workload;
+
+    fn initial_status(&self, _: Timestamp) -> ConfigStatus {
+        ConfigStatus::default()
+    }
+
+    fn validate(new: &Object<Self>, _: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+        validate("spec.values", &new.spec.values, errors);
+    }
+
+    fn references(config: &Object<Self>) -> Vec<Reference> {
+        vec![Reference::to::<ApplicationSpec>("metadata.name", config.name())]
+    }
+
+    fn scope(config: &Object<Self>) -> Scope {
+        scope_of(config.name())
+    }
+}
+
+impl Kind for SecretSpec {
+    type Status = Empty;
+
+    const KIND: &'static str = "Secret";
+    const PLURAL: &'static str = "secrets";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[("Version", "/metadata/generation")];
+    const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::Workload;
+    const HOLDS_DATA: bool = true;
+
+    fn initial_status(&self, _: Timestamp) -> Empty {
+        Empty {}
+    }
+
+    fn validate(new: &Object<Self>, _: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+        validate("spec.secrets", &new.spec.secrets, errors);
+    }
+
+    fn references(secret: &Object<Self>) -> Vec<Reference> {
+        vec![Reference::to::<ApplicationSpec>("metadata.name", secret.name())]
+    }
+
+    fn scope(secret: &Object<Self>) -> Scope {
+        scope_of(secret.name())
+    }
+}

@@ -1,0 +1,70 @@
+//! Optional parts of an application's spec: cache, autoscaling and scheduled jobs.
+
+use jiff::Timestamp;
+use jiff::tz::TimeZone;
+use jiff_cron::Schedule;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// A Redis or Valkey server on each host, without persistence.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct CacheSpec {
+    /// Memory in MiB, beyond which the least recently used keys are evicted.
+    pub memory_mib: u32,
+}
+
+/// Adjusts `instances` to the load of the busiest instance. The target that needs more instances wins.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct AutoscaleSpec {
+    /// The fewest instances per host.
+    pub min: u16,
+    /// The most instances per host.
+    pub max: u16,
+    /// Target CPU usage per instance, in thousandths of a core.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cpu_millis: Option<u32>,
+    /// Target request rate per instance.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub requests_per_second: Option<u32>,
+}
+
+/// A `POST` that the application receives on a schedule, at least once for each unit and only at its home.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct JobSpec {
+    /// The request's path, which also identifies the job.
+    pub path: String,
+    /// A cron expression in UTC: five fields, or six that start with the second.
+    pub schedule: String,
+}
+
+impl JobSpec {
+    /// The first scheduled time after `at`. Fails if the expression is invalid or has no such time.
+    pub fn next_after(&self, at: Timestamp) -> Result<Timestamp, String> {
+        let second = if self.schedule.split_whitespace().count() == 5 { "0 " } else { "" };
+        let invalid = || {
+            format!("{:?} is not a recurring cron expression, such as \"30 2 * * Mon-Fri\"", self.schedule)
+        };
+        let schedule: Schedule = format!("{second}{}", self.schedule).parse().map_err(|_| invalid())?;
+        let next = schedule.after(at.to_zoned(TimeZone::UTC)).next();
+        next.map(|time| time.timestamp()).ok_or_else(invalid)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn finds_the_next_run() {
+        let next = |schedule: &str| {
+            let job = JobSpec { path: "/".to_owned(), schedule: schedule.to_owned() };
+            job.next_after("2026-01-02T03:04:05Z".parse().unwrap()).ok().map(|at| at.to_string())
+        };
+        assert_eq!(next("30 2 * * Mon-Fri").unwrap(), "2026-01-05T02:30:00Z");
+        assert_eq!(next("*/5 * * * * *").unwrap(), "2026-01-02T03:04:10Z");
+        assert_eq!([next(""), next("61 * * * *"), next("0 0 30 2 *")], [None, None, None]);
+    }
+}

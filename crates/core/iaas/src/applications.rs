@@ -1,0 +1,69 @@
+//! The rules that tie applications and their subscriptions to environments and zones.
+
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::publication::ApiSpec;
+use dujiang_api::{Document, FieldError, Kind as _, Problem, tenancy};
+
+use crate::inventory::Inventory;
+use crate::kinds::EnvironmentSpec;
+
+/// The zone whose applications can neither call nor be called by those of the others.
+pub const DEV_TEST: &str = "dev-test";
+
+fn require(is_valid: bool, field: &str, message: &str) -> Result<(), Problem> {
+    if is_valid { Ok(()) } else { Err(vec![FieldError::new(field, message)].into()) }
+}
+
+/// Checks an application against its environment and labels it, or an environment against its applications.
+pub(crate) fn admit(inventory: &Inventory, new: &mut Document) -> Result<(), Problem> {
+    if new.kind == EnvironmentSpec::KIND {
+        let is_valid =
+            new.spec["expires_at"].is_null() || inventory.applications_in(new.name()).next().is_none();
+        return require(is_valid, "spec.expires_at", "an environment with applications cannot expire");
+    }
+    let Some(name) = new.spec["environment"].as_str().filter(|_| new.kind == ApplicationSpec::KIND) else {
+        return Ok(());
+    };
+    let environment = inventory.environments.get(name).filter(|it| it.metadata.deleted_at.is_none());
+    require(environment.is_some(), "spec.environment", "does not exist; see `dujiang get environments`")?;
+    let expires = environment.is_some_and(|it| it.spec.expires_at.is_some());
+    require(!expires, "spec.environment", "expires; applications need a permanent environment")?;
+    for field in ["memory_mib", "cpu_millis"] {
+        require(
+            !new.spec[field].is_null(),
+            &format!("spec.{field}"),
+            "is required for the environment's quota",
+        )?;
+    }
+    let values = tenancy::scopes(name).chain(environment.map(|it| it.spec.zone.as_str())).map(str::to_owned);
+    new.metadata
+        .labels
+        .extend(["tenant", "project", "environment", "zone"].map(str::to_owned).into_iter().zip(values));
+    Ok(())
+}
+
+/// Checks that an API may be published, or that `consumer` may subscribe to it. Returns whether that needs approval.
+pub fn admit_api_use(inventory: &Inventory, api: &ApiSpec, consumer: Option<&str>) -> Result<bool, Problem> {
+    let is_dev_test = |name: &str| {
+        inventory.applications.get(name).is_some_and(|it| inventory.application_zone(&it.spec) == DEV_TEST)
+    };
+    let provider_is_dev_test = is_dev_test(api.application.as_str());
+    require(
+        !provider_is_dev_test || api.zone.is_none(),
+        "spec.zone",
+        "an application in dev/test cannot publish an API",
+    )?;
+    if let Some(consumer) = consumer {
+        require(
+            is_dev_test(consumer) == provider_is_dev_test,
+            "spec.api",
+            "calls cannot enter or leave the dev/test zone",
+        )?;
+        require(
+            provider_is_dev_test || api.zone.is_some(),
+            "spec.api",
+            "is not published; see `dujiang api publish`",
+        )?;
+    }
+    Ok(api.zone.is_some())
+}

@@ -1,0 +1,28 @@
+//! The runtimes of application instances, and what they are given.
+
+mod caches;
+mod kubernetes;
+mod processes;
+mod workloads;
+
+use std::collections::BTreeMap;
+
+use dujiang_api::report::InstanceReport;
+use dujiang_kubernetes::Workload;
+
+pub(crate) use self::caches::Caches;
+pub(crate) use self::kubernetes::Pods;
+pub(crate) use self::processes::Processes;
+pub(crate) use self::workloads::HostView;
+
+/// A way of running instances. `tests/e2e/runtime` is the conformance suite.
+pub(crate) trait Runtime {
+    /// Starts, replaces and stops instances, so that exactly these workloads run.
+    async fn apply(&mut self, view: &HostView<'_>, workloads: Vec<Workload>);
+
+    /// The status of each instance, by name.
+    fn report(&self) -> BTreeMap<String, InstanceReport>;
+
+    /// Stops all instances.
+    async fn stop(&mut self);
+}

@@ -1,0 +1,143 @@
+//! The runtime that supervises instances as processes of this host.
+//!
+//! Each application has a directory `apps/NAME` with its credentials, its settings and a working directory per instance.
+
+use std::collections::BTreeMap;
+use std::os::unix::fs::{PermissionsExt as _, chown};
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use dujiang_api::bindings::BINDINGS_FILE;
+use dujiang_api::instances::{ENV_TEMPLATE, InstanceTemplate};
+use dujiang_api::report::InstanceReport;
+use dujiang_kubernetes::{KEYRING_FILE, Workload};
+use dujiang_service::files;
+use dujiang_service::process::Priority;
+use nix::unistd::geteuid;
+use serde_json::json;
+
+use super::{HostView, Runtime};
+use crate::supervised::{DesiredProcess, ProcessSet};
+
+/// A user ID is this plus a port of the application, which is unique on a host. The range is above the default subordinate IDs.
+pub(super) const UID_BASE: u32 = 500_000;
+
+#[derive(Debug)]
+pub(crate) struct Processes {
+    instances: ProcessSet,
+}
+
+impl Processes {
+    pub(crate) fn new(client: reqwest::Client) -> Self {
+        Self { instances: ProcessSet::new(client) }
+    }
+}
+
+impl Runtime for Processes {
+    async fn apply(&mut self, view: &HostView<'_>, workloads: Vec<Workload>) {
+        let (root, mut desired) = (view.options.dir().join("apps"), Vec::new());
+        for workload in &workloads {
+            let dir = root.join(workload.name.as_str());
+            let can_start = !workload.credentials.is_empty()
+                && write_files(&dir, workload)
+                    .inspect_err(|error| tracing::error!(path = %dir.display(), %error, "cannot write an application's files"))
+                    .is_ok();
+            let numbers = workload.set.numbers(workload.application.spec.instances);
+            desired.extend(
+                numbers.map(|number| DesiredProcess { can_start, ..instance(view, workload, &dir, number) }),
+            );
+        }
+        self.instances.apply(desired).await;
+        remove_others(&root, |name| workloads.iter().any(|workload| workload.name.as_str() == name));
+    }
+
+    fn report(&self) -> BTreeMap<String, InstanceReport> {
+        self.instances.report()
+    }
+
+    async fn stop(&mut self) {
+        self.instances.apply(Vec::new()).await;
+    }
+}
+
+/// Removes the subdirectories of deleted applications.
+pub(super) fn remove_others(root: &Path, is_desired: impl Fn(&str) -> bool) {
+    for entry in fs::read_dir(root).into_iter().flatten().flatten() {
+        if !is_desired(&entry.file_name().to_string_lossy())
+            && let Err(error) = files::remove_dir(&entry.path())
+        {
+            tracing::warn!(path = %entry.path().display(), %error, "cannot remove a directory");
+        }
+    }
+}
+
+/// Makes a directory that only the agent can write, and only it and the group `gid` can read.
+pub(super) fn create_group_dir(dir: &Path, gid: u32) -> io::Result<()> {
+    fs::create_dir_all(dir)?;
+    fs::set_permissions(dir, fs::Permissions::from_mode(0o750))?;
+    chown(dir, None, Some(gid).filter(|_| geteuid().is_root()))
+}
+
+/// Replaces a file unless it already has the content.
+pub(super) fn update_file(path: &Path, content: &str, mode: u32) -> io::Result<()> {
+    if fs::read(path).is_ok_and(|old| old == content.as_bytes()) {
+        return Ok(());
+    }
+    files::write_atomically(path, content.as_bytes(), mode)
+}
+
+fn uid(workload: &Workload) -> u32 {
+    UID_BASE + u32::from(workload.application.spec.port)
+}
+
+fn write_files(dir: &Path, workload: &Workload) -> io::Result<()> {
+    create_group_dir(dir, uid(workload))?;
+    for (name, content) in
+        workload.credentials.iter().filter(|(name, _)| [BINDINGS_FILE, KEYRING_FILE].contains(name))
+    {
+        update_file(&dir.join(name), &content.0, files::MODE_SECRET)?;
+    }
+    workload
+        .settings
+        .iter()
+        .try_for_each(|(name, content)| update_file(&dir.join(name), &content.0, files::MODE_PUBLIC))
+}
+
+fn instance(view: &HostView<'_>, workload: &Workload, dir: &Path, number: u16) -> DesiredProcess {
+    let (options, template) = (view.options, &workload.template);
+    let address = view.host.instance_address(&workload.application.spec, number);
+    let flag = |name: &str, path: PathBuf| format!("--{name}={}", path.display());
+    let mut args = vec![
+        format!("--listen={address}"),
+        flag("identity", options.application_identity_file(&workload.name)),
+    ];
+    let command = resolve_command(&template.command, &options.program);
+    let (program, env) = if workload.application.spec.sdk {
+        args.extend([
+            flag("units", options.dir().join("units.json")),
+            flag("secret", dir.join(KEYRING_FILE)),
+        ]);
+        args.extend(template.args.iter().cloned());
+        (command, template.env.clone())
+    } else {
+        args.insert(0, "sidecar".to_owned());
+        args.extend([
+            flag("bindings", dir.join(BINDINGS_FILE)),
+            flag("workdir", dir.join(number.to_string())),
+        ]);
+        args.push(format!("--uid={}", uid(workload)));
+        let template = InstanceTemplate { command: command.display().to_string(), ..template.clone() };
+        (options.program.clone(), [(ENV_TEMPLATE.to_owned(), json!(template).to_string())].into())
+    };
+    let name = format!("{}-{number}", workload.name);
+    let mut spec =
+        options.process(&name, program, args, format!("https://{address}/readyz"), Priority::Serving);
+    spec.env.extend(env);
+    DesiredProcess { spec, address, can_start: true, revision: workload.set.revision }
+}
+
+/// Resolves a bare command name next to the agent's executable, falling back to `PATH`.
+fn resolve_command(program: &str, own: &Path) -> PathBuf {
+    let beside = files::parent(own).join(program);
+    if !program.contains('/') && beside.is_file() { beside } else { PathBuf::from(program) }
+}

@@ -1,0 +1,120 @@
+//! Derives each application's workloads, with their credentials and settings, from the resources.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use dujiang_api::AppId;
+use dujiang_api::bindings::{BINDINGS_FILE, Bindings, CONFIG_FILE, SECRETS_FILE};
+use dujiang_api::host::HostSpec;
+use dujiang_api::instances::DataCenterInstances;
+use dujiang_api::platform::{Application, DataCenterSpec};
+use dujiang_api::protocol::Secret;
+use dujiang_api::units_file::UnitsFile;
+use dujiang_kubernetes::{IDENTITY_FILE, KEYRING_FILE, UNITS_FILE, Workload};
+use dujiang_pki::{ApplicationKey, Keyring};
+use serde::Serialize;
+use serde_json::json;
+
+use crate::cache::ResourceCache;
+use crate::options::Options;
+
+/// What the host knows at one moment.
+pub(crate) struct HostView<'a> {
+    pub(crate) options: &'a Options,
+    pub(crate) host: &'a HostSpec,
+    pub(crate) dc: &'a DataCenterSpec,
+    pub(crate) resources: &'a ResourceCache,
+    pub(crate) keyring: Option<&'a Keyring>,
+    pub(crate) units: &'a UnitsFile,
+}
+
+fn json_file(value: impl Serialize) -> Secret {
+    Secret(json!(value).to_string())
+}
+
+impl HostView<'_> {
+    /// The applications of this data center.
+    pub(super) fn applications(&self) -> impl Iterator<Item = (&AppId, &Arc<Application>)> {
+        self.resources.applications.iter().filter(|(_, it)| it.spec.data_centers.contains(&self.options.dc))
+    }
+
+    /// The application's key and the content of its certificate file, once the host has both.
+    pub(super) fn keys(&self, name: &AppId) -> Option<(ApplicationKey, Secret)> {
+        let identity = std::fs::read_to_string(self.options.application_identity_file(name)).ok()?;
+        Some((self.keyring?.application_key(name)?, Secret(identity)))
+    }
+
+    pub(crate) fn workloads(&self) -> Vec<Workload> {
+        let mut workloads = Vec::new();
+        for (name, application) in self.applications() {
+            let keys = self.keys(name);
+            let credentials =
+                keys.clone().and_then(|keys| self.credentials(name, application, keys)).unwrap_or_default();
+            let config =
+                self.resources.configs.get(name).map(|it| it.spec.values.clone()).unwrap_or_default();
+            let secrets = self
+                .resources
+                .secrets
+                .get(name)
+                .zip(keys.as_ref())
+                .map(|(it, (key, _))| key.decrypt_all(&it.spec.secrets));
+            let settings = BTreeMap::from([
+                (CONFIG_FILE, json_file(config)),
+                (SECRETS_FILE, json_file(secrets.unwrap_or_default())),
+            ]);
+            let DataCenterInstances { serving, idle } = application.status.instances_in(&self.options.dc);
+            workloads.extend(idle.into_iter().chain([serving]).map(|set| {
+                Workload {
+                    name: name.clone(),
+                    application: application.clone(),
+                    set,
+                    template: application
+                        .status
+                        .template(set.revision)
+                        .cloned()
+                        .unwrap_or_else(|| application.spec.template()),
+                    credentials: credentials.clone(),
+                    settings: settings.clone(),
+                    token: Secret(keys.as_ref().map(|(key, _)| key.token()).unwrap_or_default()),
+                }
+            }));
+        }
+        workloads
+    }
+
+    /// `None` until the token issuer of an application on the SDK has responded.
+    fn credentials(
+        &self,
+        name: &AppId,
+        application: &Application,
+        (key, identity): (ApplicationKey, Secret),
+    ) -> Option<BTreeMap<&'static str, Secret>> {
+        let (spec, units) = (
+            &application.spec,
+            self.resources.units.iter().filter(|(_, unit)| unit.spec.application == *name),
+        );
+        let keys = self.keyring?.export_application(name, units.map(|(unit, _)| unit));
+        if spec.sdk {
+            self.units.issuers.get(name.as_str())?;
+            return Some(
+                [
+                    (IDENTITY_FILE, identity),
+                    (KEYRING_FILE, json_file(keys)),
+                    (UNITS_FILE, json_file(self.units)),
+                ]
+                .into(),
+            );
+        }
+        let passwords =
+            keys.passwords.into_iter().filter_map(|(unit, roles)| Some((unit, roles.into_values().next()?)));
+        let bindings = Bindings {
+            key: key.0,
+            passwords: passwords.collect(),
+            gateway: self.host.gateway_admin_address(),
+            mesh: self.host.mesh_address(),
+            cache: spec.cache.map(|_| self.host.socket(spec.cache_port())),
+            jobs: spec.jobs.clone(),
+        };
+        Some([(IDENTITY_FILE, identity), (BINDINGS_FILE, json_file(bindings))].into())
+    }
+}

@@ -1,0 +1,72 @@
+//! A set of supervised processes that is kept equal to a desired one.
+
+use std::collections::BTreeMap;
+use std::net::SocketAddr;
+use std::time::Duration;
+
+use dujiang_api::report::InstanceReport;
+use dujiang_service::process::{ProcessSupervisor, Spec};
+use futures_util::future::join_all;
+
+/// Time for a process to finish in-flight requests.
+const GRACE: Duration = Duration::from_secs(10);
+
+/// A process that should run.
+#[derive(Debug)]
+pub(crate) struct DesiredProcess {
+    pub(crate) spec: Spec,
+    pub(crate) address: SocketAddr,
+    /// False while its credentials are pending. A running process is left alone.
+    pub(crate) can_start: bool,
+    /// The application's revision; 0 for other processes.
+    pub(crate) revision: u64,
+}
+
+#[derive(Debug)]
+pub(crate) struct ProcessSet {
+    /// Sends the readiness probes.
+    client: reqwest::Client,
+    running: BTreeMap<String, (DesiredProcess, ProcessSupervisor)>,
+}
+
+impl ProcessSet {
+    pub(crate) fn new(client: reqwest::Client) -> Self {
+        Self { client, running: BTreeMap::new() }
+    }
+
+    /// Stops the processes that are not desired with the same spec, then starts the missing ones.
+    pub(crate) async fn apply(&mut self, desired: Vec<DesiredProcess>) {
+        let (kept, outdated) = std::mem::take(&mut self.running)
+            .into_iter()
+            .partition::<BTreeMap<_, _>, _>(|(_, (old, _))| desired.iter().any(|new| new.spec == old.spec));
+        self.running = kept;
+        join_all(outdated.into_values().map(|(_, supervisor)| supervisor.stop(GRACE))).await;
+        for process in desired {
+            let running = self.running.remove(&process.spec.name).map(|(_, supervisor)| supervisor);
+            let start = || {
+                process.can_start.then(|| ProcessSupervisor::start(process.spec.clone(), self.client.clone()))
+            };
+            if let Some(supervisor) = running.or_else(start) {
+                self.running.insert(process.spec.name.clone(), (process, supervisor));
+            }
+        }
+    }
+
+    /// The status of each process, by name.
+    pub(crate) fn report(&self) -> BTreeMap<String, InstanceReport> {
+        let report = |(process, supervisor): &(DesiredProcess, ProcessSupervisor)| {
+            let status = supervisor.status();
+            InstanceReport {
+                address: process.address,
+                ready: status.ready,
+                pid: status.pid.and_then(|pid| u32::try_from(pid).ok()),
+                starts: status.starts,
+                note: status.note,
+                revision: process.revision,
+                failure: status.failure,
+                log_tail: None,
+            }
+        };
+        self.running.iter().map(|(name, entry)| (name.clone(), report(entry))).collect()
+    }
+}

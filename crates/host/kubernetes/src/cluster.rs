@@ -1,0 +1,101 @@
+//! The few requests to the Kubernetes API that the runtime needs, on untyped objects.
+
+use std::time::Duration;
+
+use dujiang_api::error::chain;
+use futures_util::AsyncBufRead;
+use kube::api::{DeleteParams, ListParams, LogParams, Patch, PatchParams};
+use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::core::Request;
+use kube::{Client, Config};
+use serde_json::Value;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
+const FIELD_MANAGER: &str = "dujiang";
+
+/// A failed request, with its causes.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+#[error("Kubernetes: {0}")]
+pub(crate) struct ClusterError(String);
+
+fn failed(error: impl std::error::Error) -> ClusterError {
+    ClusterError(chain(&error))
+}
+
+/// The string at a JSON pointer; empty if there is none.
+pub(crate) fn text<'a>(object: &'a Value, pointer: &str) -> &'a str {
+    object.pointer(pointer).and_then(Value::as_str).unwrap_or_default()
+}
+
+/// The collection of a kind, within a namespace unless that is empty.
+fn collection(kind: &str, namespace: &str) -> Request {
+    let (group, plural) = match kind {
+        "Deployment" => ("apis/apps/v1", "deployments".to_owned()),
+        "NetworkPolicy" => ("apis/networking.k8s.io/v1", "networkpolicies".to_owned()),
+        _ => ("api/v1", format!("{}s", kind.to_lowercase())),
+    };
+    let scope = if namespace.is_empty() { String::new() } else { format!("namespaces/{namespace}/") };
+    Request::new(format!("/{group}/{scope}{plural}"))
+}
+
+#[derive(Clone)]
+pub(crate) struct Cluster(Client);
+
+impl Cluster {
+    pub(crate) async fn connect(kubeconfig: &str) -> Result<Self, ClusterError> {
+        let kubeconfig = Kubeconfig::read_from(kubeconfig).map_err(failed)?;
+        let config = Config::from_custom_kubeconfig(kubeconfig, &KubeConfigOptions::default())
+            .await
+            .map_err(failed)?;
+        Client::try_from(config).map(Self).map_err(failed)
+    }
+
+    async fn send(
+        &self,
+        request: Result<http::Request<Vec<u8>>, kube::core::request::Error>,
+    ) -> Result<Value, ClusterError> {
+        let response = tokio::time::timeout(REQUEST_TIMEOUT, self.0.request(request.map_err(failed)?)).await;
+        response.map_err(failed)?.map_err(failed)
+    }
+
+    /// Creates or updates an object with server-side apply.
+    pub(crate) async fn apply(&self, object: &Value) -> Result<(), ClusterError> {
+        let (collection, params) = (
+            collection(text(object, "/kind"), text(object, "/metadata/namespace")),
+            PatchParams::apply(FIELD_MANAGER),
+        );
+        self.send(collection.patch(text(object, "/metadata/name"), &params.force(), &Patch::Apply(object)))
+            .await
+            .map(drop)
+    }
+
+    /// The objects of all namespaces that match a label selector.
+    pub(crate) async fn list(&self, kind: &str, selector: &str) -> Result<Vec<Value>, ClusterError> {
+        let mut list = self.send(collection(kind, "").list(&ListParams::default().labels(selector))).await?;
+        serde_json::from_value(list["items"].take()).map_err(failed)
+    }
+
+    pub(crate) async fn delete(&self, kind: &str, object: &Value) -> Result<(), ClusterError> {
+        let collection = collection(kind, text(object, "/metadata/namespace"));
+        self.send(collection.delete(text(object, "/metadata/name"), &DeleteParams::background()))
+            .await
+            .map(drop)
+    }
+
+    /// Follows a container's log from `seconds` ago. Each line starts with its timestamp.
+    pub(crate) async fn logs(
+        &self,
+        namespace: &str,
+        pod: &str,
+        container: &str,
+        seconds: u64,
+    ) -> Result<impl AsyncBufRead + use<>, ClusterError> {
+        let (container, since_seconds) = (Some(container.to_owned()), seconds.try_into().ok());
+        let params =
+            LogParams { container, since_seconds, follow: true, timestamps: true, ..LogParams::default() };
+        self.0
+            .request_stream(collection("Pod", namespace).logs(pod, &params).map_err(failed)?)
+            .await
+            .map_err(failed)
+    }
+}

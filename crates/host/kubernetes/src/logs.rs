@@ -1,0 +1,64 @@
+//! Copies a container's output to an instance's log file, from where the host's collector ships it.
+
+use std::fs::OpenOptions;
+use std::io::{self, Write as _};
+use std::path::{Path, PathBuf};
+use std::pin::pin;
+use std::time::{Duration, Instant};
+
+use dujiang_service::process::rotate;
+use futures_util::{AsyncBufReadExt as _, AsyncReadExt as _};
+
+use crate::cluster::Cluster;
+
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// A longer line is truncated.
+const LINE_BYTES_MAX: u64 = 64 << 10;
+
+/// One container's log.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct LogSource {
+    pub(crate) namespace: String,
+    pub(crate) pod: String,
+    pub(crate) container: String,
+}
+
+/// Follows the log from `since`, across restarts of the container, until it is cancelled.
+pub(crate) async fn copy(cluster: Cluster, source: LogSource, path: PathBuf, since: Instant) {
+    let mut position = Position { since, timestamp: Vec::new() };
+    loop {
+        if let Err(error) = position.follow(&cluster, &source, &path).await {
+            tracing::debug!(pod = source.pod, %error, "the log stream has ended");
+        }
+        tokio::time::sleep(RETRY_DELAY).await;
+    }
+}
+
+struct Position {
+    /// When the last line was received.
+    since: Instant,
+    /// Its timestamp. The kubelet's have a fixed width, so they sort as text.
+    timestamp: Vec<u8>,
+}
+
+impl Position {
+    async fn follow(&mut self, cluster: &Cluster, source: &LogSource, path: &Path) -> io::Result<()> {
+        let stream = cluster
+            .logs(&source.namespace, &source.pod, &source.container, self.since.elapsed().as_secs() + 2)
+            .await;
+        let (mut stream, mut line) = (pin!(stream.map_err(io::Error::other)?), Vec::new());
+        let (mut file, copied) =
+            (OpenOptions::new().create(true).append(true).open(path)?, self.timestamp.clone());
+        while (&mut stream).take(LINE_BYTES_MAX).read_until(b'\n', &mut line).await? > 0 {
+            let mut fields = line.trim_ascii_end().splitn(2, |byte| *byte == b' ');
+            let timestamp = fields.next().filter(|it| it.ends_with(b"Z") && *it > &copied[..]);
+            if let Some(timestamp) = timestamp {
+                file.write_all(&[fields.next().unwrap_or_default(), b"\n"].concat())?;
+                *self = Self { since: Instant::now(), timestamp: timestamp.to_vec() };
+                rotate(path)?;
+            }
+            line.clear();
+        }
+        Ok(())
+    }
+}

@@ -1,0 +1,239 @@
+//! The task that applies a host's objects, removes outdated ones, and observes its Pods.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
+use std::time::{Duration, Instant};
+
+use dujiang_api::report::InstanceReport;
+use futures_util::future::join_all;
+use serde_json::Value;
+use tokio::sync::watch;
+use tokio::task::{AbortHandle, JoinHandle, JoinSet};
+use tokio::time::timeout;
+
+use crate::cluster::{Cluster, ClusterError, text};
+use crate::logs::{self, LogSource};
+use crate::manifests::{APPLICATION_LABEL, DesiredState, REVISION_LABEL, Workload};
+use crate::pods;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often unchanged objects are applied again, which reverts manual edits.
+const RESYNC_INTERVAL: Duration = Duration::from_secs(60);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+
+type Reports = BTreeMap<String, InstanceReport>;
+
+/// A handle of the task. Dropping it leaves the Pods running for the next agent.
+#[derive(Debug)]
+pub struct KubernetesRuntime {
+    desired: watch::Sender<DesiredState>,
+    reports: watch::Receiver<Reports>,
+    task: JoinHandle<()>,
+}
+
+impl KubernetesRuntime {
+    /// Starts reconciling. `client` probes the readiness of Pods, and their output is copied to the directory `logs`.
+    pub fn start(state: DesiredState, client: reqwest::Client, logs: PathBuf) -> Self {
+        let ((desired, states), (sender, reports)) = (watch::channel(state), watch::channel(Reports::new()));
+        let reconciler = Reconciler {
+            client,
+            logs,
+            started_at: Instant::now(),
+            cluster: None,
+            applied: None,
+            errors: BTreeMap::new(),
+            followers: BTreeMap::new(),
+            tasks: JoinSet::new(),
+        };
+        Self { desired, reports, task: tokio::spawn(reconciler.run(states, sender)) }
+    }
+
+    /// Replaces the desired state.
+    pub fn update(&self, state: &DesiredState) {
+        self.desired
+            .send_if_modified(|old| *old != *state && std::mem::replace(old, state.clone()) != *state);
+    }
+
+    /// The status of each instance, by name.
+    pub fn report(&self) -> Reports {
+        self.reports.borrow().clone()
+    }
+
+    /// Deletes the host's Deployments, unless the cluster does not respond in time.
+    pub async fn stop(self) {
+        let Self { desired, task, .. } = self;
+        let state = DesiredState { workloads: Vec::new(), ..desired.borrow().clone() };
+        drop(desired);
+        let remove = async {
+            task.await.ok()?;
+            let cluster = Cluster::connect(&state.cluster.kubeconfig).await.ok()?;
+            remove_outdated(&cluster, &state).await.ok()
+        };
+        if timeout(STOP_TIMEOUT, remove).await.ok().flatten().is_none() {
+            tracing::warn!("cannot delete this host's Deployments");
+        }
+    }
+}
+
+struct Reconciler {
+    client: reqwest::Client,
+    logs: PathBuf,
+    started_at: Instant,
+    /// The client, with the path of its kubeconfig.
+    cluster: Option<(String, Cluster)>,
+    /// The objects that were last applied without an error, and when.
+    applied: Option<(Vec<Value>, Instant)>,
+    /// Why objects were rejected, by object name.
+    errors: BTreeMap<String, ClusterError>,
+    followers: BTreeMap<LogSource, AbortHandle>,
+    tasks: JoinSet<()>,
+}
+
+impl Reconciler {
+    async fn run(mut self, mut states: watch::Receiver<DesiredState>, reports: watch::Sender<Reports>) {
+        let mut last_error = None;
+        loop {
+            let state = states.borrow_and_update().clone();
+            let result = self.reconcile(&state).await;
+            if let Some(error) = result.as_ref().err().filter(|error| last_error.as_ref() != Some(*error)) {
+                tracing::warn!(%error, "cannot reconcile this host's Pods");
+            }
+            last_error = result.as_ref().err().cloned();
+            reports.send_replace(result.unwrap_or_else(|error| {
+                self.cluster = None;
+                let unknown = |workload: &Workload| InstanceReport {
+                    note: format!("unknown: {error}"),
+                    ..pods::report(&Value::Null, workload.set.revision)
+                };
+                state
+                    .workloads
+                    .iter()
+                    .flat_map(|workload| names(workload).map(|name| (name, unknown(workload))))
+                    .collect()
+            }));
+            if let Ok(Err(_)) = timeout(POLL_INTERVAL, states.changed()).await {
+                return;
+            }
+        }
+    }
+
+    async fn cluster(&mut self, state: &DesiredState) -> Result<Cluster, ClusterError> {
+        let path = &state.cluster.kubeconfig;
+        if let Some((_, cluster)) = self.cluster.as_ref().filter(|(loaded, _)| loaded == path) {
+            return Ok(cluster.clone());
+        }
+        self.applied = None;
+        Ok(self.cluster.insert((path.clone(), Cluster::connect(path).await?)).1.clone())
+    }
+
+    async fn reconcile(&mut self, state: &DesiredState) -> Result<Reports, ClusterError> {
+        let (cluster, objects) = (self.cluster(state).await?, state.objects());
+        let applied = self.applied.take().filter(|(_, at)| at.elapsed() < RESYNC_INTERVAL);
+        if applied.as_ref().is_some_and(|(applied, _)| *applied == objects) {
+            self.applied = applied;
+        } else {
+            remove_outdated(&cluster, state).await?;
+            let (known, at) = applied.unwrap_or_else(|| (Vec::new(), Instant::now()));
+            self.errors.clear();
+            // One application's invalid object must not hold up the others.
+            for object in objects.iter().filter(|object| !known.contains(object)) {
+                if let Err(error) = cluster.apply(object).await {
+                    self.errors.insert(text(object, "/metadata/name").to_owned(), error);
+                }
+            }
+            self.applied = self.errors.is_empty().then_some((objects, at));
+        }
+        let mut pods = if state.workloads.is_empty() {
+            Vec::new()
+        } else {
+            cluster.list("Pod", &state.selector()).await?
+        };
+        pods.retain(|pod| {
+            pod["metadata"]["deletionTimestamp"].is_null() && pod["status"]["phase"] != "Failed"
+        });
+        pods.sort_by_key(|pod| {
+            ["/metadata/creationTimestamp", "/metadata/name"].map(|field| text(pod, field).to_owned())
+        });
+        let mut instances = Vec::new();
+        for workload in &state.workloads {
+            let revision = workload.set.revision.to_string();
+            let own = pods.iter().filter(|pod| {
+                let labels = &pod["metadata"]["labels"];
+                labels[APPLICATION_LABEL] == workload.name.as_str() && labels[REVISION_LABEL] == revision
+            });
+            instances.extend(
+                names(workload)
+                    .zip(own.chain(std::iter::repeat(&Value::Null)))
+                    .map(|(name, pod)| (name, pod, workload)),
+            );
+        }
+        self.follow_logs(&cluster, &instances);
+        let mut reports = Vec::new();
+        for (name, pod, workload) in instances {
+            let mut report = pods::report(pod, workload.set.revision);
+            if pod.is_null() {
+                let error = self.errors.get(&state.name_of(workload)).or(self.errors.values().next());
+                report.note = error.map_or(
+                    "its Deployment has no Pod for it; see `kubectl get events`".to_owned(),
+                    ToString::to_string,
+                );
+            }
+            reports.push(probe(&self.client, name, report));
+        }
+        Ok(join_all(reports).await.into_iter().collect())
+    }
+
+    fn follow_logs(&mut self, cluster: &Cluster, instances: &[(String, &Value, &Workload)]) {
+        let mut outdated = std::mem::take(&mut self.followers);
+        for (name, pod, _) in instances {
+            for container in pods::containers(pod).filter(|status| status["containerID"].is_string()) {
+                let [namespace, pod] =
+                    ["/metadata/namespace", "/metadata/name"].map(|field| text(pod, field).to_owned());
+                let source = LogSource { namespace, pod, container: text(container, "/name").to_owned() };
+                let follower = outdated.remove(&source).unwrap_or_else(|| {
+                    let path = self.logs.join(format!("{name}.log"));
+                    self.tasks.spawn(logs::copy(cluster.clone(), source.clone(), path, self.started_at))
+                });
+                self.followers.insert(source, follower);
+            }
+        }
+        outdated.values().for_each(AbortHandle::abort);
+        while self.tasks.try_join_next().is_some() {}
+    }
+}
+
+fn names(workload: &Workload) -> impl Iterator<Item = String> {
+    workload
+        .set
+        .numbers(workload.application.spec.instances)
+        .map(|number| format!("{}-{number}", workload.name))
+}
+
+/// The kubelet has no client certificate, so the agent probes Pods itself.
+async fn probe(
+    client: &reqwest::Client,
+    name: String,
+    mut report: InstanceReport,
+) -> (String, InstanceReport) {
+    if !report.address.ip().is_unspecified() {
+        let response =
+            client.get(format!("https://{}/readyz", report.address)).timeout(PROBE_TIMEOUT).send().await;
+        report.ready = response.is_ok_and(|response| response.status().is_success());
+        report.failure.take_if(|_| report.ready);
+        report.note.push_str(if report.ready { ", ready" } else { ", the readiness probe fails" });
+    }
+    (name, report)
+}
+
+async fn remove_outdated(cluster: &Cluster, state: &DesiredState) -> Result<(), ClusterError> {
+    let desired: BTreeSet<String> = state.workloads.iter().map(|workload| state.name_of(workload)).collect();
+    for kind in ["Deployment", "Secret", "ConfigMap"] {
+        for object in cluster.list(kind, &state.selector()).await? {
+            if !desired.contains(text(&object, "/metadata/name")) {
+                cluster.delete(kind, &object).await?;
+            }
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,9 @@
+name: APPLICATION_NAME
+command: [java, -Xmx128m, -XX:+UseSerialGC, --class-path, /usr/share/java/postgresql.jar, App.java]
+files: [App.java]  # copied into each instance's working directory
+probe: /health
+hostnames: [APPLICATION_NAME.localhost]
+routes: [{ prefix: / }]  # the gateways forward these path prefixes unchanged
+database: true  # replicated to every data center
+cpu_millis: 500
+memory_mib: 1024

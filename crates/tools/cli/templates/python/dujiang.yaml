@@ -1,0 +1,9 @@
+name: APPLICATION_NAME
+command: [/usr/bin/python3, -u, app.py]
+files: [app.py]  # copied into each instance's working directory
+probe: /health
+hostnames: [APPLICATION_NAME.localhost]
+routes: [{ prefix: / }]  # the gateways forward these path prefixes unchanged
+database: true  # replicated to every data center
+cpu_millis: 500
+memory_mib: 512

@@ -1,0 +1,100 @@
+//! State for each pair of caller and application: metrics, rate limit and retry budget.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use dujiang_api::rate_limit::{Rate, RateLimiter};
+use dujiang_service::lock;
+
+use crate::stats::Shard;
+
+/// The `caller` label of clients without an identity. It is not a valid resource name.
+pub(crate) const ANONYMOUS: &str = "_client";
+/// Requests that earn one retry, so that retries add at most 20 % to an application's load.
+const REQUESTS_PER_RETRY: u32 = 5;
+/// Retries that can be saved up. A new routing table, as after a failover, restores them.
+const RETRY_BURST: u32 = 50;
+
+/// The values of the labels `caller`, `service` and `api`.
+pub(crate) type EdgeLabels = [String; 3];
+
+/// An edge of the service map, shared by all threads.
+#[derive(Debug)]
+pub(crate) struct Edge {
+    /// By thread.
+    pub(crate) shards: Vec<Arc<Shard>>,
+    limiter: Mutex<RateLimiter>,
+    created_at: Instant,
+}
+
+/// Every edge since startup.
+#[derive(Debug, Default)]
+pub(crate) struct Edges(Mutex<BTreeMap<EdgeLabels, Arc<Edge>>>);
+
+impl Edges {
+    /// The edge as thread `thread` of `threads` uses it.
+    pub(crate) fn view(&self, labels: [&str; 3], thread: usize, threads: usize) -> EdgeView {
+        let mut edges = lock(&self.0);
+        let edge = edges.entry(labels.map(str::to_owned)).or_insert_with(|| {
+            let shards = (0..threads).map(|_| Arc::default()).collect();
+            Arc::new(Edge { shards, limiter: Mutex::default(), created_at: Instant::now() })
+        });
+        EdgeView {
+            shard: edge.shards[thread].clone(),
+            edge: edge.clone(),
+            retry_credit: Cell::new(RETRY_BURST * REQUESTS_PER_RETRY),
+        }
+    }
+
+    pub(crate) fn all(&self) -> BTreeMap<EdgeLabels, Arc<Edge>> {
+        lock(&self.0).clone()
+    }
+}
+
+/// One thread's view of an edge.
+pub(crate) struct EdgeView {
+    pub(crate) shard: Arc<Shard>,
+    edge: Arc<Edge>,
+    retry_credit: Cell<u32>,
+}
+
+impl EdgeView {
+    /// Counts a request unless it exceeds the limit, which allows a burst of one second's requests.
+    pub(crate) fn admit(&self, requests_per_second: Option<u32>, now: Instant) -> bool {
+        let is_allowed = requests_per_second.is_none_or(|limit| {
+            let rate = Rate::new(limit, Duration::from_secs(1) / limit.max(1));
+            lock(&self.edge.limiter).try_acquire(rate, now.saturating_duration_since(self.edge.created_at))
+        });
+        self.retry_credit
+            .update(|credit| (credit + u32::from(is_allowed)).min(RETRY_BURST * REQUESTS_PER_RETRY));
+        is_allowed
+    }
+
+    /// Takes one retry from the budget, if it has one.
+    pub(crate) fn try_retry(&self) -> bool {
+        self.retry_credit
+            .get()
+            .checked_sub(REQUESTS_PER_RETRY)
+            .map(|rest| self.retry_credit.set(rest))
+            .is_some()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn limit_spans_threads_and_requests_earn_retries() {
+        let edges = Edges::default();
+        let [first, second] = [0, 1].map(|thread| edges.view(["a", "b", ""], thread, 2));
+        let now = Instant::now();
+        assert!(first.admit(Some(2), now) && second.admit(Some(2), now) && !first.admit(Some(2), now));
+        assert!(first.admit(Some(2), now + Duration::from_millis(500)));
+        assert!((0..RETRY_BURST).all(|_| first.try_retry()) && !first.try_retry());
+        assert!((0..REQUESTS_PER_RETRY).all(|_| first.admit(None, now)));
+        assert!(first.try_retry() && !first.try_retry());
+    }
+}

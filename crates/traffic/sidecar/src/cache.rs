@@ -1,0 +1,84 @@
+//! The cache endpoint: connects the program to the host's cache, provided that it belongs to the current epochs.
+//!
+//! The agent restarts the cache, empty and with another password, whenever a unit arrives or leaves. The sidecar logs in
+//! with the password of the generation that it knows, as a user without permissions. The program then logs in itself.
+
+use std::io;
+use std::net::SocketAddr;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dujiang_api::bindings::cache_generation;
+use dujiang_pki::{AllowedPeers, Connector, Role};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, copy_bidirectional};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{Instant, sleep, timeout_at};
+use tokio_rustls::client::TlsStream;
+
+use crate::context::{Context, RETRY_DELAY, Routes, accept};
+
+/// Longest wait for a cache that is restarting.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
+
+pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener) {
+    accept(listener, |mut client| {
+        let context = context.clone();
+        async move {
+            if let Err(error) = relay(&context, &mut client).await {
+                let _ = client
+                    .write_all(format!("-TRYAGAIN the cache is unavailable: {error}\r\n").as_bytes())
+                    .await;
+            }
+        }
+    })
+    .await;
+}
+
+async fn relay(context: &Context, client: &mut TcpStream) -> io::Result<()> {
+    client.set_nodelay(true)?;
+    let address =
+        context.bindings()?.cache.ok_or_else(|| io::Error::other("the application declares none"))?;
+    let host =
+        context.identity.name().host().ok_or_else(|| io::Error::other("the certificate names no host"))?;
+    let generation = |routes: &Routes| {
+        cache_generation(host, routes.iter().filter(|(_, it)| it.is_local).map(|(unit, it)| (unit, it.epoch)))
+    };
+    let (deadline, mut routes) = (Instant::now() + CONNECT_TIMEOUT, context.routes.subscribe());
+    let (current, mut server) = loop {
+        let current = generation(&routes.borrow());
+        // Such a request could store a value that it read before the unit moved.
+        if context.has_stale_requests() {
+            return Err(io::Error::other("a request of an earlier epoch is still running"));
+        }
+        match timeout_at(deadline, connect(context, address, &current)).await? {
+            Ok(server) => break (current, server),
+            Err(error) if Instant::now() + 2 * RETRY_DELAY > deadline => return Err(error),
+            Err(_) => sleep(RETRY_DELAY).await,
+        }
+    };
+    tokio::select! {
+        biased;
+        () = async { drop(routes.wait_for(|routes| generation(routes) != current).await) } => {}
+        _ = copy_bidirectional(client, &mut server) => {}
+    }
+    Ok(())
+}
+
+async fn connect(
+    context: &Context,
+    address: SocketAddr,
+    generation: &str,
+) -> io::Result<TlsStream<TcpStream>> {
+    let connector = Connector::new(&context.identity, AllowedPeers::roles(&[Role::Application]))
+        .map_err(io::Error::other)?;
+    let stream = TcpStream::connect(address).await?;
+    stream.set_nodelay(true)?;
+    let mut stream = connector.connect(address.ip(), stream).await?;
+    stream
+        .write_all(format!("AUTH sidecar {}\r\n", context.key.cache_password(generation)).as_bytes())
+        .await?;
+    stream.flush().await?;
+    let mut response = [0; 5];
+    stream.read_exact(&mut response).await?;
+    if &response == b"+OK\r\n" { Ok(stream) } else { Err(io::Error::other("it belongs to other epochs")) }
+}

@@ -1,0 +1,142 @@
+//! State that all endpoints share: the application's credentials, the location of its units, and the requests in flight.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::path::PathBuf;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use dujiang_api::bindings::{Bindings, UnitAssignment, UnitAssignments};
+use dujiang_api::error::chain;
+use dujiang_api::{Epoch, Revision, UnitId};
+use dujiang_pki::{AllowedPeers, ApplicationKey, Identity, Role, http_client};
+use dujiang_service::{files, lock};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{Semaphore, watch};
+use tokio::time::sleep;
+
+/// Longer than a gateway holds a request for a newer table.
+const POLL_TIMEOUT: Duration = Duration::from_secs(8);
+/// Shorter than the gateway's idle timeouts, so that a request never races with a close.
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(5);
+pub(crate) const RETRY_DELAY: Duration = Duration::from_millis(50);
+const CLIENTS_MAX: usize = 256;
+
+/// The application's units.
+pub(crate) type Routes = BTreeMap<UnitId, UnitAssignment>;
+
+pub(crate) struct Context {
+    /// The name of the application, its role and its database.
+    pub(crate) name: String,
+    pub(crate) identity: Identity,
+    pub(crate) key: ApplicationKey,
+    /// A client for the host's gateway.
+    pub(crate) client: reqwest::Client,
+    pub(crate) mesh: SocketAddr,
+    pub(crate) routes: watch::Sender<Routes>,
+    gateway: SocketAddr,
+    bindings: PathBuf,
+    /// The number of requests that the program has not responded to, by the epoch in which they were routed.
+    in_flight: Mutex<BTreeMap<(UnitId, Epoch), usize>>,
+}
+
+impl Context {
+    pub(crate) fn new(identity: Identity, path: PathBuf) -> io::Result<Self> {
+        let name = identity
+            .name()
+            .subject()
+            .ok_or_else(|| io::Error::other("the certificate names no application"))?;
+        let Bindings { key, gateway, mesh, .. } = files::read_json(&path)?.ok_or(io::ErrorKind::NotFound)?;
+        let client =
+            http_client(&identity, AllowedPeers::roles(&[Role::Gateway])).map_err(io::Error::other)?;
+        let client =
+            client.redirect(reqwest::redirect::Policy::none()).pool_idle_timeout(POOL_IDLE_TIMEOUT).build();
+        Ok(Self {
+            name: name.to_owned(),
+            key: ApplicationKey(key),
+            client: client.map_err(io::Error::other)?,
+            routes: watch::Sender::default(),
+            bindings: path,
+            in_flight: Mutex::default(),
+            identity,
+            mesh,
+            gateway,
+        })
+    }
+
+    /// The current bindings, which the agent replaces when the application or its units change.
+    pub(crate) fn bindings(&self) -> io::Result<Bindings> {
+        Ok(files::read_json(&self.bindings)?.ok_or(io::ErrorKind::NotFound)?)
+    }
+
+    /// Follows the gateway's routing table forever. While the gateway is down, the last routes stay in use.
+    pub(crate) async fn follow_routes(self: Arc<Self>) {
+        let (mut version, mut is_failing) = (Revision(0), false);
+        loop {
+            let request = self.client.get(format!("https://{}/v1/units?version={}", self.gateway, version.0));
+            let response =
+                async { request.timeout(POLL_TIMEOUT).send().await?.error_for_status()?.json().await };
+            match response.await {
+                Ok(UnitAssignments { version: new, units }) => {
+                    (version, is_failing) = (new, false);
+                    self.routes.send_if_modified(|old| std::mem::replace(old, units.clone()) != units);
+                }
+                Err(error) => {
+                    if !std::mem::replace(&mut is_failing, true) {
+                        tracing::warn!(error = chain(&error), "cannot read the units from the gateway");
+                    }
+                    sleep(4 * RETRY_DELAY).await;
+                }
+            }
+        }
+    }
+
+    /// Counts a request until the guard is dropped.
+    pub(crate) fn track(self: &Arc<Self>, unit: UnitId, epoch: Epoch) -> RequestGuard {
+        *lock(&self.in_flight).entry((unit.clone(), epoch)).or_default() += 1;
+        RequestGuard { context: self.clone(), key: (unit, epoch) }
+    }
+
+    /// Whether the program is still working on a request of an epoch that has ended.
+    pub(crate) fn has_stale_requests(&self) -> bool {
+        let routes = self.routes.borrow();
+        lock(&self.in_flight)
+            .keys()
+            .any(|(unit, epoch)| routes.get(unit).is_some_and(|route| route.epoch > *epoch))
+    }
+}
+
+pub(crate) struct RequestGuard {
+    context: Arc<Context>,
+    key: (UnitId, Epoch),
+}
+
+impl Drop for RequestGuard {
+    fn drop(&mut self) {
+        lock(&self.context.in_flight).retain(|key, count| {
+            *count -= usize::from(*key == self.key);
+            *count > 0
+        });
+    }
+}
+
+/// Serves each connection in its own task, up to a limit. Never returns.
+pub(crate) async fn accept<F>(listener: TcpListener, serve: impl Fn(TcpStream) -> F)
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    let permits = Arc::new(Semaphore::new(CLIENTS_MAX));
+    loop {
+        let permit = permits.clone().acquire_owned().await;
+        let Ok((stream, _)) = listener.accept().await else {
+            sleep(RETRY_DELAY).await;
+            continue;
+        };
+        let connection = serve(stream);
+        tokio::spawn(async move {
+            connection.await;
+            drop(permit);
+        });
+    }
+}

@@ -1,0 +1,247 @@
+//! Accepts and authenticates the program's connections, and keeps each attached to its unit's primary.
+
+use std::collections::HashMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, Weak};
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use dujiang_api::validation::join;
+use dujiang_api::{Epoch, UnitId};
+use dujiang_service::lock;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::{Instant, timeout};
+
+use super::barrier::Barrier;
+use super::relay::{ClientSession, End, relay};
+use super::server::{Primary, ServerSession};
+use super::session_state::{ObservedState, SavedSession};
+use super::wire::{CANCEL_REQUEST, Fatal, GSS_REQUEST, SSL_REQUEST, frame, integer, invalid, strings};
+use crate::context::{Context, RETRY_DELAY, Routes, accept};
+
+/// PostgreSQL's limit for startup packets.
+const STARTUP_BYTES_MAX: usize = 10_000;
+/// Time for a client's startup, for saving a session, and for a last error message.
+const EXCHANGE_TIMEOUT: Duration = Duration::from_secs(5);
+/// Longest wait for a primary; longer than a failover.
+const HOLD_TIMEOUT: Duration = Duration::from_secs(30);
+/// Longest wait for an unknown unit, which may just have been created.
+const DISCOVERY_TIMEOUT: Duration = Duration::from_secs(5);
+
+struct Endpoint {
+    context: Arc<Context>,
+    /// A barrier, and its server session, end with the last client session of their epoch.
+    barriers: Mutex<HashMap<(UnitId, Epoch), Weak<Barrier>>>,
+    /// The address and key of each client's server session, by the key that the client was given.
+    cancel_targets: Mutex<HashMap<[u8; 8], (SocketAddr, Bytes)>>,
+}
+
+pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener) {
+    let endpoint =
+        Arc::new(Endpoint { context, barriers: Mutex::default(), cancel_targets: Mutex::default() });
+    accept(listener, |stream| endpoint.clone().serve_client(stream)).await;
+}
+
+/// A client's startup parameters.
+#[derive(Debug, Default)]
+struct Startup {
+    database: String,
+    /// Those for the server, each as `NAME\0VALUE\0`.
+    options: Vec<u8>,
+}
+
+impl Startup {
+    fn parse(body: &[u8]) -> Self {
+        let (mut startup, mut fields) = (Self::default(), strings(body));
+        while let (Some(name @ [_, ..]), Some(value)) = (fields.next(), fields.next()) {
+            match name {
+                b"database" => startup.database = String::from_utf8_lossy(value).into_owned(),
+                b"user" | b"replication" => {}
+                _ if name.starts_with(b"_pq_.") => {}
+                _ => startup.options.extend([name, b"\0", value, b"\0"].concat()),
+            }
+        }
+        startup
+    }
+}
+
+/// Reads a length and that many bytes, less the four of the length. For the small messages before authentication.
+async fn read_packet(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
+    let length =
+        (stream.read_u32().await? as usize).checked_sub(4).filter(|length| *length <= STARTUP_BYTES_MAX);
+    let mut packet = vec![0; length.ok_or_else(|| invalid("a startup packet has an invalid length"))?];
+    stream.read_exact(&mut packet).await?;
+    Ok(packet)
+}
+
+impl Endpoint {
+    async fn serve_client(self: Arc<Self>, stream: TcpStream) {
+        let (received, sendable, key) = (BytesMut::new(), BytesMut::new(), rand::random());
+        let mut client = ClientSession { stream, received, sendable, state: ObservedState::default() };
+        let result = self.run_session(&mut client, key).await;
+        lock(&self.cancel_targets).remove(&key);
+        if let Err(error) = result {
+            tracing::warn!(
+                sqlstate = error.sqlstate,
+                reason = error.message,
+                "closing a database connection"
+            );
+            client.sendable.unsplit(error.encode());
+            let _ = timeout(EXCHANGE_TIMEOUT, client.stream.write_all(&client.sendable)).await;
+        }
+    }
+
+    async fn run_session(&self, client: &mut ClientSession, key: [u8; 8]) -> Result<(), Fatal> {
+        client.stream.set_nodelay(true)?;
+        let startup = timeout(EXCHANGE_TIMEOUT, self.authenticate(&mut client.stream))
+            .await
+            .map_err(io::Error::from)?;
+        let Some(startup) = startup? else { return Ok(()) };
+        let (unit, mut routes, mut saved) =
+            (self.unit(&startup.database).await?, self.context.routes.subscribe(), None::<SavedSession>);
+        loop {
+            let (primary, mut server) = self.connect(&unit, &startup.options).await?;
+            if let Some(saved) = &saved {
+                timeout(EXCHANGE_TIMEOUT, saved.restore(&mut server)).await.map_err(io::Error::from)??;
+            } else {
+                let [ok, key, ready] = [(b'R', &[0; 4][..]), (b'K', &key), (b'Z', b"I")]
+                    .map(|(kind, body)| frame(Some(kind), body));
+                client.sendable.extend_from_slice(&[&ok[..], &server.parameters, &key, &ready].concat());
+            }
+            lock(&self.cancel_targets).insert(key, (primary.location.address, server.key.clone()));
+            let end = relay(client, &mut server, &self.barrier(primary), &mut routes).await?;
+            if end == End::Disconnected {
+                let _ = timeout(EXCHANGE_TIMEOUT, server.close()).await;
+                return Ok(());
+            }
+            saved = Some(
+                timeout(EXCHANGE_TIMEOUT, client.state.save(&mut server))
+                    .await
+                    .map_err(io::Error::from)??,
+            );
+            server.close().await;
+        }
+    }
+
+    /// Reads the startup packet and checks the password. Returns `None` after a cancel request.
+    async fn authenticate(&self, stream: &mut TcpStream) -> Result<Option<Startup>, Fatal> {
+        let packet = loop {
+            let packet = read_packet(stream).await?;
+            match integer(&packet) {
+                Some(SSL_REQUEST | GSS_REQUEST) => stream.write_all(b"N").await?,
+                Some(CANCEL_REQUEST) => return Ok(self.cancel(&packet[4..]).await.map(|()| None)?),
+                Some(version) if version >> 16 == 3 => break packet,
+                _ => return Err(Fatal::new("0A000", "only protocol version 3 is supported")),
+            }
+        };
+        if packet[2..4] != [0, 0] {
+            // NegotiateProtocolVersion
+            stream.write_all(&frame(Some(b'v'), &[0, 3, 0, 0, 0, 0, 0, 0])).await?;
+        }
+        // AuthenticationCleartextPassword. The connection does not leave the host.
+        stream.write_all(&frame(Some(b'R'), &3_u32.to_be_bytes())).await?;
+        let (kind, password) = (stream.read_u8().await?, read_packet(stream).await?);
+        if kind != b'p'
+            || !self
+                .context
+                .key
+                .is_token(&String::from_utf8_lossy(strings(&password).next().unwrap_or_default()))
+        {
+            return Err(Fatal::new("28P01", "password authentication failed; use DATABASE_URL"));
+        }
+        Ok(Some(Startup::parse(&packet[4..])))
+    }
+
+    async fn cancel(&self, key: &[u8]) -> io::Result<()> {
+        let Some((address, key)) = lock(&self.cancel_targets).get(key).cloned() else { return Ok(()) };
+        let mut stream = TcpStream::connect(address).await?;
+        stream.write_all(&frame(None, &[&CANCEL_REQUEST.to_be_bytes()[..], &key].concat())).await?;
+        // The client relies on the close to know that the request was delivered.
+        stream.read(&mut [0]).await.map(drop)
+    }
+
+    /// The unit with this name, or the only unit if the name is the application's.
+    async fn unit(&self, database: &str) -> Result<UnitId, Fatal> {
+        let (name, mut routes) = (&self.context.name, self.context.routes.subscribe());
+        let find = |routes: &Routes| {
+            routes
+                .keys()
+                .find(|unit| unit.as_str() == database || database == name && routes.len() == 1)
+                .cloned()
+        };
+        drop(timeout(DISCOVERY_TIMEOUT, routes.wait_for(|routes| find(routes).is_some())).await);
+        let routes = routes.borrow();
+        find(&routes).ok_or_else(|| {
+            Fatal::new(
+                "3D000",
+                format!(
+                    "database {database:?} does not exist; the units of {name} are [{}]",
+                    join(routes.keys())
+                ),
+            )
+        })
+    }
+
+    /// Opens a session on the unit's primary, waiting while it moves.
+    async fn connect(&self, unit: &UnitId, options: &[u8]) -> Result<(Primary, ServerSession), Fatal> {
+        let (deadline, mut routes) = (Instant::now() + HOLD_TIMEOUT, self.context.routes.subscribe());
+        let mut cause = Fatal::new("57P03", format!("{unit} has no primary; see `dujiang status`"));
+        while Instant::now() < deadline {
+            let primary = Primary::of(&routes.borrow_and_update(), unit);
+            if let Some(primary) = primary {
+                tokio::select! {
+                    session = ServerSession::open(&self.context, &primary, options) => match session {
+                        Ok(session) => return Ok((primary, session)),
+                        // Invalid startup parameters, or too many connections.
+                        Err(error) if ["22", "42", "53", "DJ002"].iter().any(|it| error.sqlstate.starts_with(it)) => return Err(error),
+                        Err(error) => cause = error,
+                    },
+                    _ = routes.changed() => continue,
+                }
+            }
+            let _ = timeout(RETRY_DELAY, routes.changed()).await;
+        }
+        Err(cause)
+    }
+
+    fn barrier(&self, primary: Primary) -> Arc<Barrier> {
+        let (mut barriers, key) = (lock(&self.barriers), (primary.unit.clone(), primary.epoch));
+        barriers.retain(|_, barrier| barrier.strong_count() > 0);
+        let barrier = barriers.get(&key).and_then(Weak::upgrade);
+        let barrier = barrier.unwrap_or_else(|| Arc::new(Barrier::new(self.context.clone(), primary)));
+        barriers.insert(key, Arc::downgrade(&barrier));
+        barrier
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::super::tracker::Tracker;
+    use super::super::wire::Message;
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn startup_forwards_neither_user_nor_database(body in "(user|database|replication|_pq_.x|options|é|\\x00){0,12}") {
+            let options = Startup::parse(body.as_bytes()).options;
+            let names: Vec<_> = strings(&options).step_by(2).collect();
+            prop_assert!(names.iter().all(|name| !matches!(*name, b"user" | b"database" | b"replication")));
+        }
+
+        #[test]
+        fn arbitrary_messages_do_not_panic(messages in prop::collection::vec(("[QPBESHFdcfCZGVs]", any::<Vec<u8>>()), 0..20)) {
+            let (mut tracker, mut state) = (Tracker::default(), ObservedState::default());
+            for (kind, body) in messages {
+                let message = Message::take(&mut frame(kind.bytes().next(), &body)).unwrap().unwrap();
+                Startup::parse(&body);
+                state.on_request(&message);
+                tracker.on_request(message.kind());
+                tracker.on_response(message.kind(), message.body());
+            }
+        }
+    }
+}

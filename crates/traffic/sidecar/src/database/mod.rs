@@ -1,0 +1,16 @@
+//! The database endpoint: a PostgreSQL proxy that follows each unit's primary and enforces its fence.
+//!
+//! Every client has its own server session. For a planned move, that session is closed between two transactions and
+//! restored on the new primary. No response that implies a commit reaches a client before the commit is replicated.
+
+mod barrier;
+mod endpoint;
+mod outbox;
+mod relay;
+mod server;
+mod session_state;
+mod tracker;
+mod wire;
+
+pub(crate) use endpoint::serve;
+pub(crate) use outbox::relay_outbox;

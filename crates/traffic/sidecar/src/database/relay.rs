@@ -1,0 +1,145 @@
+//! Relays messages between a client and its server session, until the client leaves or the unit moves.
+
+use std::io;
+
+use bytes::{Buf as _, BytesMut};
+use tokio::io::{AsyncWrite, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::sync::watch;
+
+use super::barrier::Barrier;
+use super::server::{Primary, ServerSession};
+use super::session_state::ObservedState;
+use super::tracker::Tracker;
+use super::wire::{Fatal, Message, fill};
+use crate::context::Routes;
+
+/// Reading pauses while this much waits to be written.
+const BUFFERED_BYTES_MAX: usize = 64 << 10;
+
+/// A client's connection, which outlives its server sessions.
+pub(super) struct ClientSession {
+    pub(super) stream: TcpStream,
+    /// Received and not forwarded.
+    pub(super) received: BytesMut,
+    /// Complete messages that the client may see.
+    pub(super) sendable: BytesMut,
+    pub(super) state: ObservedState,
+}
+
+/// Why relaying has ended without an error.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum End {
+    /// The client has left.
+    Disconnected,
+    /// The unit is moving, and the session is between transactions.
+    Released,
+}
+
+/// Relays in both directions at once, because either side may write much before it reads.
+pub(super) async fn relay(
+    client: &mut ClientSession,
+    server: &mut ServerSession,
+    barrier: &Barrier,
+    routes: &mut watch::Receiver<Routes>,
+) -> Result<End, Fatal> {
+    let (mut tracker, mut requests, mut needs_flush) = (Tracker::default(), BytesMut::new(), false);
+    let (mut from_server, mut to_server) = tokio::io::split(&mut server.stream);
+    let (mut from_client, mut to_client) = client.stream.split();
+    loop {
+        let (mut responses, mut implies_commit) = (BytesMut::new(), false);
+        while let Some(message) = Message::take(&mut server.buffer)? {
+            if message.kind() == b'E' && is_fatal(message.body()) {
+                let cause = Fatal::decode(message.body());
+                return Err(if tracker.is_quiet() && !implies_commit {
+                    cause
+                } else {
+                    unknown_outcome(&cause.message)
+                });
+            }
+            implies_commit |= tracker.on_response(message.kind(), message.body());
+            responses.extend_from_slice(&message.0);
+        }
+        if implies_commit {
+            tokio::select! {
+                proof = barrier.wait() => proof.map_err(|error| unknown_outcome(&error.message))?,
+                _ = routes.wait_for(|routes| has_ended(routes, &barrier.primary)) => return Err(lost(false, FAILED_OVER)),
+            }
+        }
+        client.sendable.unsplit(responses);
+
+        let (is_moving, has_ended) = {
+            let routes = routes.borrow_and_update();
+            (
+                routes.get(&barrier.primary.unit).is_none_or(|route| route.database.is_none()),
+                has_ended(&routes, &barrier.primary),
+            )
+        };
+        if has_ended {
+            return Err(lost(tracker.is_quiet(), FAILED_OVER));
+        }
+        while client.received.first().is_some_and(|kind| !is_moving || tracker.is_needed(*kind)) {
+            let Some(message) = Message::take(&mut client.received)? else { break };
+            if message.kind() == b'X' && tracker.is_quiet() {
+                return Ok(End::Disconnected);
+            }
+            tracker.on_request(message.kind());
+            client.state.on_request(&message);
+            requests.extend_from_slice(&message.0);
+            needs_flush = true;
+        }
+        if is_moving && tracker.is_idle() && !needs_flush && client.sendable.is_empty() {
+            return Ok(End::Released);
+        }
+
+        let is_held = is_moving && client.received.first().is_some_and(|kind| !tracker.is_needed(*kind));
+        let server_failed = |error: io::Error| lost(tracker.is_quiet(), &error.to_string());
+        tokio::select! {
+            biased;
+            result = to_client.write_buf(&mut client.sendable), if !client.sendable.is_empty() => {
+                if result.is_err() {
+                    return Ok(End::Disconnected);
+                }
+            }
+            result = write_some(&mut to_server, &mut requests), if needs_flush => needs_flush = result.map_err(server_failed)?,
+            result = fill(&mut from_server, &mut server.buffer), if client.sendable.len() < BUFFERED_BYTES_MAX => {
+                result.map_err(server_failed)?;
+            }
+            result = fill(&mut from_client, &mut client.received), if requests.len() < BUFFERED_BYTES_MAX && !is_held => {
+                if result.is_err() {
+                    return Ok(End::Disconnected);
+                }
+            }
+            Ok(()) = routes.changed() => {}
+        }
+    }
+}
+
+const FAILED_OVER: &str = "the database has failed over";
+
+fn has_ended(routes: &Routes, primary: &Primary) -> bool {
+    routes.get(&primary.unit).is_none_or(|route| route.epoch != primary.epoch)
+}
+
+fn is_fatal(error: &[u8]) -> bool {
+    super::wire::strings(error).any(|field| field == b"VFATAL" || field == b"VPANIC")
+}
+
+/// The loss of the server session. Only if no request was outstanding is it certain that nothing more was committed.
+fn lost(is_quiet: bool, cause: &str) -> Fatal {
+    if is_quiet { Fatal::new("57P01", format!("{cause}; reconnect")) } else { unknown_outcome(cause) }
+}
+
+/// `transaction_resolution_unknown`
+fn unknown_outcome(cause: &str) -> Fatal {
+    Fatal::new("08007", format!("the outcome of the transaction is unknown: {cause}"))
+}
+
+/// Writes some bytes, or flushes once all are written. Returns whether there is more to do. Cancel-safe.
+async fn write_some(stream: &mut (impl AsyncWrite + Unpin), bytes: &mut BytesMut) -> io::Result<bool> {
+    if bytes.has_remaining() {
+        stream.write_buf(bytes).await.map(|_| true)
+    } else {
+        stream.flush().await.map(|()| false)
+    }
+}

@@ -1,0 +1,142 @@
+//! Opens fenced sessions on a primary, with the application's certificate and password.
+
+use std::io;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use dujiang_api::bindings::DatabaseRoute;
+use dujiang_api::{Epoch, UnitId};
+use dujiang_pki::Connector;
+use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
+use postgres_protocol::message::frontend;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio_rustls::client::TlsStream;
+
+use super::wire::{Fatal, Message, PROTOCOL_VERSION, SSL_REQUEST, frame, integer, invalid};
+use crate::context::{Context, Routes};
+
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// A unit's primary in one epoch. An epoch's primary starts only once, so this identifies a server process.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Primary {
+    pub(super) unit: UnitId,
+    pub(super) epoch: Epoch,
+    pub(super) location: DatabaseRoute,
+}
+
+impl Primary {
+    /// The unit's primary, unless it is moving.
+    pub(super) fn of(routes: &Routes, unit: &UnitId) -> Option<Self> {
+        let route = routes.get(unit)?;
+        Some(Self { unit: unit.clone(), epoch: route.epoch, location: route.database.clone()? })
+    }
+}
+
+/// A session on a primary.
+pub(super) struct ServerSession {
+    pub(super) stream: TlsStream<TcpStream>,
+    /// Received and not consumed.
+    pub(super) buffer: BytesMut,
+    /// The `ParameterStatus` messages of the startup.
+    pub(super) parameters: Vec<u8>,
+    /// The process ID and secret for cancel requests.
+    pub(super) key: Bytes,
+}
+
+impl ServerSession {
+    /// Logs in and checks the epoch. `options` holds further startup parameters, each as `NAME\0VALUE\0`.
+    pub(super) async fn open(context: &Context, primary: &Primary, options: &[u8]) -> Result<Self, Fatal> {
+        let open = async {
+            let mut session = Self::connect(context, primary).await?;
+            let name = &context.name;
+            let login = format!("user\0{name}\0database\0{name}\0");
+            session
+                .send(&frame(
+                    None,
+                    &[&PROTOCOL_VERSION.to_be_bytes(), login.as_bytes(), options, b"\0"].concat(),
+                ))
+                .await?;
+            session
+                .authenticate(&context.bindings()?.passwords.remove(&primary.unit).unwrap_or_default().0)
+                .await?;
+            session.query(format!("SELECT dujiang.enter({})", primary.epoch)).await?;
+            Ok(session)
+        };
+        tokio::time::timeout(CONNECT_TIMEOUT, open).await.map_err(io::Error::from)?
+    }
+
+    async fn connect(context: &Context, primary: &Primary) -> io::Result<Self> {
+        let connector =
+            Connector::to_database(&context.identity, &primary.location.dc).map_err(io::Error::other)?;
+        let mut stream = TcpStream::connect(primary.location.address).await?;
+        stream.set_nodelay(true)?;
+        stream.write_all(&frame(None, &SSL_REQUEST.to_be_bytes())).await?;
+        if stream.read_u8().await? != b'S' {
+            return Err(io::Error::other("the server does not accept TLS"));
+        }
+        let stream = connector.connect(primary.location.address.ip(), stream).await?;
+        Ok(Self { stream, buffer: BytesMut::new(), parameters: Vec::new(), key: Bytes::new() })
+    }
+
+    async fn authenticate(&mut self, password: &str) -> Result<(), Fatal> {
+        // The certificate already proves that the server is a database.
+        let mut scram = ScramSha256::new(password.as_bytes(), ChannelBinding::unsupported());
+        loop {
+            let (message, mut reply) =
+                (Message::read(&mut self.stream, &mut self.buffer).await?, BytesMut::new());
+            match (message.kind(), integer(message.body())) {
+                (b'R', Some(10)) => {
+                    frontend::sasl_initial_response(SCRAM_SHA_256, scram.message(), &mut reply)?;
+                }
+                (b'R', Some(11)) => {
+                    scram.update(&message.body()[4..])?;
+                    frontend::sasl_response(scram.message(), &mut reply)?;
+                }
+                (b'R', Some(12)) => scram.finish(&message.body()[4..])?,
+                (b'R', Some(0)) | (b'N', _) => {}
+                (b'S', _) => self.parameters.extend_from_slice(&message.0),
+                (b'K', _) => self.key = Bytes::copy_from_slice(message.body()),
+                (b'Z', _) => return Ok(()),
+                (b'E', _) => return Err(Fatal::decode(message.body())),
+                _ => return Err(invalid("the server sent an unexpected message").into()),
+            }
+            self.send(&reply).await?;
+        }
+    }
+
+    pub(super) async fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
+        self.stream.write_all(bytes).await?;
+        self.stream.flush().await
+    }
+
+    /// Runs a simple query, and returns the rows of all its statements.
+    pub(super) async fn query(&mut self, sql: impl AsRef<[u8]>) -> Result<Vec<Vec<Bytes>>, Fatal> {
+        self.exchange(&frame(Some(b'Q'), &[sql.as_ref(), b"\0"].concat())).await
+    }
+
+    /// Sends messages that end with one `Query` or `Sync`. A warning counts as an error, because it is how PostgreSQL
+    /// reports a commit that was not replicated.
+    pub(super) async fn exchange(&mut self, messages: &[u8]) -> Result<Vec<Vec<Bytes>>, Fatal> {
+        self.send(messages).await?;
+        let mut rows = Vec::new();
+        loop {
+            let message = Message::read(&mut self.stream, &mut self.buffer).await?;
+            match message.kind() {
+                b'D' => rows.push(message.columns()),
+                b'E' => return Err(Fatal::decode(message.body())),
+                b'N' if Fatal::decode(message.body()).sqlstate.starts_with("01") => {
+                    return Err(Fatal::decode(message.body()));
+                }
+                b'Z' => return Ok(rows),
+                _ => {}
+            }
+        }
+    }
+
+    /// Ends the session without waiting for the server.
+    pub(super) async fn close(mut self) {
+        let _ = self.send(&frame(Some(b'X'), b"")).await;
+    }
+}

@@ -1,0 +1,158 @@
+//! Framing of the PostgreSQL frontend/backend protocol, version 3.
+
+use std::io;
+
+use bytes::{BufMut as _, Bytes, BytesMut};
+use tokio::io::{AsyncRead, AsyncReadExt as _};
+
+/// A message is buffered whole, so this bounds the size of a row or of a statement's parameters.
+const MESSAGE_BYTES_MAX: usize = 64 << 20;
+const READ_BYTES: usize = 8 << 10;
+pub(super) const PROTOCOL_VERSION: u32 = 3 << 16;
+pub(super) const CANCEL_REQUEST: u32 = 80_877_102;
+pub(super) const SSL_REQUEST: u32 = 80_877_103;
+pub(super) const GSS_REQUEST: u32 = 80_877_104;
+
+/// An error that ends a client's session.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Fatal {
+    pub(super) sqlstate: String,
+    pub(super) message: String,
+}
+
+impl Fatal {
+    pub(super) fn new(sqlstate: &str, message: impl Into<String>) -> Self {
+        Self { sqlstate: sqlstate.to_owned(), message: message.into() }
+    }
+
+    /// Decodes the body of an `ErrorResponse` or `NoticeResponse`.
+    pub(super) fn decode(body: &[u8]) -> Self {
+        let field =
+            |code| strings(body).find_map(|field| field.strip_prefix(&[code])).map(String::from_utf8_lossy);
+        Self::new(&field(b'C').unwrap_or_default(), field(b'M').unwrap_or_default())
+    }
+
+    pub(super) fn encode(&self) -> BytesMut {
+        let Self { sqlstate, message } = self;
+        frame(Some(b'E'), format!("SFATAL\0VFATAL\0C{sqlstate}\0M{message}\0\0").as_bytes())
+    }
+}
+
+impl From<io::Error> for Fatal {
+    fn from(error: io::Error) -> Self {
+        // protocol_violation, or connection_failure
+        Self::new(
+            if error.kind() == io::ErrorKind::InvalidData { "08P01" } else { "08006" },
+            error.to_string(),
+        )
+    }
+}
+
+/// A complete message with its type and length.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Message(pub(super) Bytes);
+
+impl Message {
+    pub(super) fn kind(&self) -> u8 {
+        self.0[0]
+    }
+
+    pub(super) fn body(&self) -> &[u8] {
+        &self.0[5..]
+    }
+
+    /// Removes the first message from the buffer, if it is complete.
+    pub(super) fn take(buffer: &mut BytesMut) -> io::Result<Option<Self>> {
+        let Some(length) = buffer.get(1..).and_then(integer) else { return Ok(None) };
+        if !(4..=MESSAGE_BYTES_MAX).contains(&(length as usize)) {
+            return Err(invalid("a message has an invalid length, or exceeds 64 MiB"));
+        }
+        Ok((buffer.len() > length as usize).then(|| Self(buffer.split_to(length as usize + 1).freeze())))
+    }
+
+    /// Reads until the buffer has a complete message. Cancel-safe.
+    pub(super) async fn read(
+        stream: &mut (impl AsyncRead + Unpin),
+        buffer: &mut BytesMut,
+    ) -> io::Result<Self> {
+        loop {
+            if let Some(message) = Self::take(buffer)? {
+                return Ok(message);
+            }
+            fill(stream, buffer).await?;
+        }
+    }
+
+    /// The columns of a `DataRow`, which must be in text format. NULL is empty.
+    pub(super) fn columns(&self) -> Vec<Bytes> {
+        let (mut columns, mut at) = (Vec::new(), 7);
+        while let Some(length) = self.0.get(at..).and_then(integer) {
+            let end = self.0.len().min(at + 4 + if length == u32::MAX { 0 } else { length as usize });
+            columns.push(self.0.slice(at + 4..end));
+            at = end;
+        }
+        columns
+    }
+}
+
+pub(super) fn invalid(reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason)
+}
+
+/// The big-endian integer at the start of `bytes`.
+pub(super) fn integer(bytes: &[u8]) -> Option<u32> {
+    bytes.first_chunk().copied().map(u32::from_be_bytes)
+}
+
+/// Splits at NUL bytes.
+pub(super) fn strings(bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
+    bytes.split(|byte| *byte == 0)
+}
+
+/// Encodes a message. Startup packets have no type.
+pub(super) fn frame(kind: Option<u8>, body: &[u8]) -> BytesMut {
+    let mut message = BytesMut::from_iter(kind);
+    message.put_u32(u32::try_from(body.len() + 4).unwrap_or(u32::MAX));
+    message.put_slice(body);
+    message
+}
+
+/// Reads some bytes. The end of the stream is an error. Cancel-safe.
+pub(super) async fn fill(stream: &mut (impl AsyncRead + Unpin), buffer: &mut BytesMut) -> io::Result<()> {
+    buffer.reserve(READ_BYTES);
+    match stream.read_buf(buffer).await? {
+        0 => Err(io::Error::new(io::ErrorKind::UnexpectedEof, "the connection was closed")),
+        _ => Ok(()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+
+    proptest! {
+        #[test]
+        fn framing_is_independent_of_read_boundaries(bodies: Vec<Vec<u8>>, chunk in 1..40_usize) {
+            let stream: Vec<u8> = bodies.iter().flat_map(|body| frame(Some(b'D'), body)).collect();
+            let (mut buffer, mut decoded) = (BytesMut::new(), Vec::new());
+            for bytes in stream.chunks(chunk) {
+                buffer.extend_from_slice(bytes);
+                while let Some(message) = Message::take(&mut buffer).unwrap() {
+                    message.columns();
+                    Fatal::decode(message.body());
+                    decoded.push(message.body().to_vec());
+                }
+            }
+            prop_assert_eq!(decoded, bodies);
+        }
+    }
+
+    #[test]
+    fn rejects_invalid_lengths() {
+        for length in [0, 3, u32::MAX] {
+            assert!(Message::take(&mut [&b"Q"[..], &length.to_be_bytes()].concat()[..].into()).is_err());
+        }
+    }
+}

@@ -1,0 +1,214 @@
+//! Terminates mutual TLS, forwards the gateway's requests to the program, and serves readiness and metrics for it.
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use axum::body::Body;
+use axum::extract::{Request, State};
+use axum::http::{Extensions, HeaderMap, StatusCode, Uri, Version, header};
+use axum::response::{IntoResponse, Response};
+use axum::routing::get;
+use dujiang_api::error::chain;
+use dujiang_api::protocol::{HEADER_EPOCH, HEADER_SERVICE, HEADER_UNIT, UPGRADE_TUNNEL};
+use dujiang_api::{Code, Epoch, Problem, UnitId};
+use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
+use dujiang_service::http::{Limits, Server, Stream, problem_response};
+use dujiang_service::metrics;
+use hyper::upgrade::{self, OnUpgrade};
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use tokio::io::copy_bidirectional;
+use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::oneshot;
+use tokio::time::{sleep, timeout};
+
+use crate::context::Context;
+use crate::metrics::Metrics;
+
+const LIMITS: Limits = Limits {
+    connections: 4_096,
+    // Longer than the gateway's idle timeout, so that a request never races with a close.
+    header_timeout: Duration::from_secs(75),
+    header_bytes: 32 << 10,
+    max_age: None,
+    drain_timeout: Duration::from_secs(6),
+};
+/// Shorter than the keep-alive timeouts of common servers, for the same reason.
+const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
+const PROBE_TIMEOUT: Duration = Duration::from_millis(900);
+/// Longest wait until the routes include a request's epoch.
+const ROUTES_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a request that the gateway has abandoned still counts as running.
+const ABANDONED_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The program, as an HTTP server.
+#[derive(Clone)]
+pub(crate) struct Upstream(Arc<Inner>);
+
+struct Inner {
+    context: Arc<Context>,
+    client: Client<HttpConnector, Body>,
+    port: u16,
+    probe: Option<String>,
+    metrics: Metrics,
+}
+
+pub(crate) async fn bind(context: &Context, address: SocketAddr) -> io::Result<TlsListener> {
+    let dc = context
+        .identity
+        .name()
+        .dc()
+        .ok_or_else(|| io::Error::other("the certificate names no data center"))?;
+    let callers = AllowedPeers::roles(&[Role::Gateway, Role::Agent, Role::Telemetry]).within(dc);
+    let acceptor = Acceptor::new(&context.identity, callers).map_err(io::Error::other)?;
+    Ok(TlsListener::mutual(TcpListener::bind(address).await?, acceptor).with_uds())
+}
+
+/// Serves until `shutdown`, then drains the requests in flight.
+pub(crate) async fn serve(listener: TlsListener, upstream: Upstream, shutdown: impl Future<Output = ()>) {
+    let admin = Router::new().route("/readyz", get(ready)).route("/metrics", get(scrape));
+    let [admin, all] =
+        [admin.clone(), admin.fallback(forward)].map(|router| router.with_state(upstream.clone()));
+    let select = move |extensions: &mut Extensions| {
+        let is_gateway = extensions.remove::<Peer>().is_none_or(|peer| peer.name.role() == Role::Gateway);
+        if is_gateway { all.clone() } else { admin.clone() }
+    };
+    Server::per_connection(select, LIMITS).serve(listener, shutdown).await;
+}
+
+impl Upstream {
+    pub(crate) fn new(context: Arc<Context>, port: u16, probe: Option<String>, is_in_pod: bool) -> Self {
+        let mut connector = HttpConnector::new();
+        connector.set_nodelay(true);
+        let client = Client::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
+            .pool_idle_timeout(POOL_IDLE_TIMEOUT)
+            .build(connector);
+        Self(Arc::new(Inner { context, client, port, probe, metrics: Metrics::new(is_in_pod) }))
+    }
+
+    fn uri(&self, path: &str) -> Option<Uri> {
+        format!("http://127.0.0.1:{}{path}", self.0.port).parse().ok()
+    }
+
+    async fn connect(&self) -> io::Result<TcpStream> {
+        let stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.0.port)).await?;
+        stream.set_nodelay(true).map(|()| stream)
+    }
+
+    pub(crate) async fn is_ready(&self) -> bool {
+        let probe = async {
+            match self.0.probe.as_deref().and_then(|path| self.uri(path)) {
+                Some(uri) => {
+                    self.0.client.get(uri).await.is_ok_and(|response| response.status().is_success())
+                }
+                None => self.connect().await.is_ok(),
+            }
+        };
+        timeout(PROBE_TIMEOUT, probe).await == Ok(true)
+    }
+
+    /// Sends a request to the program. One for a unit waits until the sidecar knows its epoch.
+    pub(crate) async fn send(&self, mut request: Request) -> Result<Response, Problem> {
+        let uri = request.uri().path_and_query().and_then(|path| self.uri(path.as_str()));
+        *request.uri_mut() =
+            uri.ok_or_else(|| Problem::new(Code::RequestInvalid, "the request target must be a path"))?;
+        let result = match unit_of(request.headers()) {
+            None => self.0.client.request(request).await,
+            Some((unit, epoch)) => {
+                let mut routes = self.0.context.routes.subscribe();
+                let is_known =
+                    routes.wait_for(|routes| routes.get(&unit).is_some_and(|route| route.epoch >= epoch));
+                timeout(ROUTES_TIMEOUT, is_known)
+                    .await
+                    .map(drop)
+                    .map_err(|_| not_executed("the sidecar does not know the epoch"))?;
+                // The program goes on working when the gateway hangs up, so a task of its own waits for it.
+                let (guard, response) = (self.0.context.track(unit, epoch), self.0.client.request(request));
+                let (mut sender, receiver) = oneshot::channel();
+                tokio::spawn(async move {
+                    let abandoned = async {
+                        sender.closed().await;
+                        sleep(ABANDONED_TIMEOUT).await;
+                    };
+                    tokio::select! {
+                        result = response => drop((guard, sender.send(result))),
+                        () = abandoned => {}
+                    }
+                });
+                receiver.await.map_err(|_| Problem::new(Code::OutcomeUnknown, "the sidecar is stopping"))?
+            }
+        };
+        result.map(|response| response.map(Body::new)).map_err(|error| {
+            tracing::warn!(error = chain(&error), "the application did not respond");
+            let code = if error.is_connect() { Code::UnitUnavailable } else { Code::OutcomeUnknown };
+            Problem::new(code, "the application did not respond")
+        })
+    }
+
+    async fn forward(&self, mut request: Request) -> Result<Response, Problem> {
+        // The address of a Pod is soon reused.
+        if request.headers().get(HEADER_SERVICE).is_none_or(|service| *service != self.0.context.name) {
+            return Err(not_executed("this instance belongs to another application"));
+        }
+        let protocol = request.headers().get(header::UPGRADE).cloned();
+        let upgrade = protocol.as_ref().map(|_| upgrade::on(&mut request));
+        if protocol.is_some_and(|protocol| protocol == UPGRADE_TUNNEL) {
+            let stream = self
+                .connect()
+                .await
+                .map_err(|_| not_executed("the application does not accept connections"))?;
+            tokio::spawn(splice(upgrade, async { Some(stream) }));
+            let headers = [(header::CONNECTION, "upgrade"), (header::UPGRADE, UPGRADE_TUNNEL)];
+            return Ok((StatusCode::SWITCHING_PROTOCOLS, headers).into_response());
+        }
+        let mut response = self.send(request).await?;
+        *response.version_mut() = Version::HTTP_11;
+        if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            let upgraded = upgrade::on(&mut response);
+            tokio::spawn(splice(upgrade, async { upgraded.await.ok().map(TokioIo::new) }));
+        } else {
+            // The program's connection handling must not close the gateway's connection.
+            response.headers_mut().remove(header::CONNECTION);
+        }
+        Ok(response)
+    }
+}
+
+fn not_executed(detail: &str) -> Problem {
+    Problem::new(Code::UnitUnavailable, detail)
+}
+
+fn unit_of(headers: &HeaderMap) -> Option<(UnitId, Epoch)> {
+    let text = |name| headers.get(name)?.to_str().ok();
+    Some((text(HEADER_UNIT)?.parse().ok()?, Epoch(text(HEADER_EPOCH)?.parse().ok()?)))
+}
+
+/// Copies bytes between the gateway and the program once both have switched protocols.
+async fn splice(
+    gateway: Option<OnUpgrade>,
+    program: impl Future<Output = Option<impl Stream>>,
+) -> Option<(u64, u64)> {
+    copy_bidirectional(&mut TokioIo::new(gateway?.await.ok()?), &mut program.await?).await.ok()
+}
+
+async fn ready(State(upstream): State<Upstream>) -> StatusCode {
+    if upstream.is_ready().await { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
+}
+
+async fn scrape(State(upstream): State<Upstream>) -> Response {
+    match metrics::encode_text(upstream.0.metrics.collect()) {
+        Ok(text) => ([(header::CONTENT_TYPE, metrics::MEDIA_TYPE)], text).into_response(),
+        Err(error) => problem_response(&Problem::new(Code::Internal, error.to_string())),
+    }
+}
+
+async fn forward(State(upstream): State<Upstream>, request: Request) -> Response {
+    let response = upstream.forward(request).await.unwrap_or_else(|problem| problem_response(&problem));
+    upstream.0.metrics.record_response(response.status().as_u16());
+    response
+}

@@ -1,0 +1,109 @@
+//! The sidecar, which connects an ordinary program to the platform.
+//!
+//! ```text
+//! gateway ─► ingress ─► program ─┬─► database endpoint ─► the unit's primary
+//!                                ├─► cache endpoint ────► the host's cache
+//!                                └─► egress ────────────► gateway ─► another application
+//! ```
+//!
+//! The program sees only plain protocols on the loopback interface, and never a platform credential. The sidecar talks
+//! only to the host's gateway, so it needs no control plane.
+
+mod cache;
+mod context;
+mod database;
+mod egress;
+mod ingress;
+mod metrics;
+mod program;
+
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::path::PathBuf;
+use std::process::ExitStatus;
+use std::sync::Arc;
+
+use dujiang_api::bindings::Ports;
+use dujiang_api::instances::InstanceTemplate;
+use dujiang_pki::Identity;
+use tokio::net::TcpListener;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+
+use crate::context::Context;
+use crate::ingress::Upstream;
+use crate::program::Program;
+pub use crate::program::{Launch, Sandbox};
+
+/// The sidecar's configuration.
+#[derive(Debug, Clone)]
+pub struct Options {
+    /// The instance's address, on which gateways connect; `None` on a developer's machine.
+    pub listen: Option<SocketAddr>,
+    /// The application's certificate.
+    pub identity: Identity,
+    /// The file with the application's bindings.
+    pub bindings: PathBuf,
+    /// What the instance runs.
+    pub template: InstanceTemplate,
+    /// How to start the program; `None` in a Pod, where the kubelet does.
+    pub launch: Option<Launch>,
+}
+
+/// Serves until `shutdown`, then drains requests and stops the program. Returns its status if it exits by itself.
+///
+/// `on_start` receives the program's port.
+pub async fn run(
+    options: Options,
+    on_start: impl FnOnce(u16),
+    shutdown: impl Future<Output = ()>,
+) -> io::Result<Option<ExitStatus>> {
+    let context = Arc::new(Context::new(options.identity, options.bindings)?);
+    let bind = async |port: u16| {
+        let listener =
+            TcpListener::bind((Ipv4Addr::LOCALHOST, if options.launch.is_some() { 0 } else { port })).await?;
+        listener.local_addr().map(|address| (listener, address.port()))
+    };
+    let (databases, database) = bind(Ports::POD.database).await?;
+    let (caches, cache) = bind(Ports::POD.cache).await?;
+    let (calls, services) = bind(Ports::POD.services).await?;
+    let port = if options.launch.is_some() { bind(0).await?.1 } else { Ports::POD.program };
+    let mut endpoints = JoinSet::new();
+    endpoints.spawn(context.clone().follow_routes());
+    endpoints.spawn(database::serve(context.clone(), databases));
+    endpoints.spawn(cache::serve(context.clone(), caches));
+    endpoints.spawn(egress::serve(context.clone(), calls));
+
+    let listener = match options.listen {
+        Some(address) => Some(ingress::bind(&context, address).await?),
+        None => None,
+    };
+    let ports = Ports { program: port, database, cache, services };
+    let mut program = options
+        .launch
+        .as_ref()
+        .map(|launch| Program::start(&context, launch, &options.template, ports))
+        .transpose()?;
+    on_start(port);
+    let upstream = Upstream::new(context.clone(), port, options.template.probe.clone(), program.is_none());
+    let (stop, mut stopping) = watch::channel(false);
+    let serve = async {
+        let Some(listener) = listener else { return shutdown.await };
+        let outbox = database::relay_outbox(&context, &upstream, stopping.clone());
+        let requests =
+            ingress::serve(listener, upstream.clone(), async { drop(stopping.wait_for(|stop| *stop).await) });
+        tokio::join!(requests, outbox, async {
+            shutdown.await;
+            stop.send_replace(true);
+        });
+    };
+    let Some(program) = &mut program else {
+        serve.await;
+        return Ok(None);
+    };
+    tokio::select! {
+        status = program.wait() => return status.map(Some),
+        () = serve => {}
+    }
+    program.stop().await.map(|()| None)
+}

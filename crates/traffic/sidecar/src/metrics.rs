@@ -1,0 +1,48 @@
+//! The metrics that the sidecar exports on behalf of its program.
+
+use dujiang_service::metrics::MetricFamily;
+use prometheus_client::metrics::counter::Counter;
+
+/// The counters of one instance.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Metrics {
+    /// Responses by the first digit of their status, minus one.
+    responses: [Counter; 5],
+    /// Whether every visible process belongs to the instance, and not only those of this process group.
+    is_in_pod: bool,
+}
+
+impl Metrics {
+    pub(crate) fn new(is_in_pod: bool) -> Self {
+        Self { is_in_pod, ..Self::default() }
+    }
+
+    pub(crate) fn record_response(&self, status: u16) {
+        self.responses[usize::from(status / 100).clamp(1, 5) - 1].inc();
+    }
+
+    #[expect(clippy::cast_precision_loss, reason = "the counters fit in 53 bits")]
+    pub(crate) fn collect(&self) -> Vec<MetricFamily> {
+        let mut responses = MetricFamily::counter(
+            "dujiang_sidecar_responses",
+            "Responses of the application, by status class",
+        );
+        for (class, counter) in (1..).zip(&self.responses) {
+            responses.add(vec![("class", format!("{class}xx"))], counter.get() as f64);
+        }
+        let mut cpu =
+            MetricFamily::counter("dujiang_sidecar_cpu_seconds", "CPU time of the application's processes");
+        cpu.add(Vec::new(), self.cpu_ticks() as f64 / procfs::ticks_per_second() as f64);
+        vec![responses, cpu]
+    }
+
+    fn cpu_ticks(&self) -> u64 {
+        let own = nix::unistd::getpid().as_raw();
+        let all = procfs::process::all_processes()
+            .into_iter()
+            .flatten()
+            .filter_map(|process| process.ok()?.stat().ok());
+        let program = all.filter(|stat| stat.pid != own && (self.is_in_pod || stat.pgrp == own));
+        program.map(|stat| (stat.utime + stat.stime).saturating_add_signed(stat.cutime + stat.cstime)).sum()
+    }
+}

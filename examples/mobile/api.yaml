@@ -1,0 +1,95 @@
+# Publishes the bank's account API to the internal zone, and subscribes the mobile application to it.
+kind: Api
+metadata: { name: bank-accounts-v1 }
+spec:
+  application: bank
+  version: v1
+  owner: core-banking
+  description: Balances and transfers. Every request needs an access token of the bank.
+  prefixes: [/v1/accounts/]
+  zone: internal
+  openapi:
+    openapi: "3.1.0"
+    info:
+      title: Bank accounts
+      version: v1
+      description: The operations for customer channels. The bank serves its complete document at /openapi.json.
+    security: [{ token: [] }]
+    paths:
+      /v1/accounts/{account}:
+        get:
+          summary: Returns an account with its balance
+          description: Requires the scope accounts:read.
+          parameters:
+            - { name: account, in: path, required: true, schema: { type: string, pattern: "^[0-9]{18}$" } }
+          responses:
+            "200":
+              description: The account
+              content: { application/json: { schema: { $ref: "#/components/schemas/Account" } } }
+            default: { description: A problem document (RFC 9457) }
+      /v1/accounts/{account}/transfers:
+        post:
+          summary: Transfers money to another account of the bank
+          description: Requires the scope payments:write. A retry with the same Idempotency-Key returns the first result.
+          parameters:
+            - { name: account, in: path, required: true, schema: { type: string, pattern: "^[0-9]{18}$" } }
+            - { name: Idempotency-Key, in: header, required: true, schema: { type: string, maxLength: 128 } }
+          requestBody:
+            required: true
+            content: { application/json: { schema: { $ref: "#/components/schemas/Transfer" } } }
+          responses:
+            "201":
+              description: Completed
+              content: { application/json: { schema: { $ref: "#/components/schemas/Receipt" } } }
+            "202":
+              description: Debited, and in transit to the payee's unit
+              content: { application/json: { schema: { $ref: "#/components/schemas/Receipt" } } }
+            default: { description: A problem document (RFC 9457) }
+      /v1/accounts/{account}/postings/{posting}:
+        get:
+          summary: Returns a posting with its current state
+          description: Requires the scope accounts:read.
+          parameters:
+            - { name: account, in: path, required: true, schema: { type: string, pattern: "^[0-9]{18}$" } }
+            - { name: posting, in: path, required: true, schema: { type: string, format: uuid } }
+          responses:
+            "200":
+              description: The posting
+              content: { application/json: { schema: { $ref: "#/components/schemas/Receipt" } } }
+            default: { description: A problem document (RFC 9457) }
+    components:
+      securitySchemes:
+        token: { type: http, scheme: bearer, bearerFormat: JWT }
+      schemas:
+        Money:
+          type: object
+          required: [minor, currency]
+          properties:
+            minor: { type: integer, format: int64, description: "Count of minor units, such as fen" }
+            currency: { type: string, description: ISO 4217 code }
+        Account:
+          type: object
+          required: [account, customer, state, balance]
+          properties:
+            account: { type: string }
+            customer: { type: string }
+            state: { type: string, enum: [pending, active, dormant, closing, closed] }
+            balance: { $ref: "#/components/schemas/Money" }
+        Transfer:
+          type: object
+          required: [to, amount]
+          properties:
+            to: { type: string, pattern: "^[0-9]{18}$" }
+            amount: { $ref: "#/components/schemas/Money" }
+            text: { type: string, maxLength: 140 }
+        Receipt:
+          type: object
+          required: [posting, kind, state]
+          properties:
+            posting: { type: string, format: uuid }
+            kind: { type: string }
+            state: { type: string, enum: [completed, in_transit, reversed] }
+---
+kind: Subscription
+metadata: { name: mobile-bank-accounts-v1 }
+spec: { api: bank-accounts-v1, application: mobile, requests_per_second: 100 }

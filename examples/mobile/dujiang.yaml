@@ -1,0 +1,14 @@
+# Mobile banking in the DMZ. It calls the bank through the API and the subscription in api.yaml.
+name: mobile
+environment: qingshen-mobile-edge
+command: [/usr/bin/python3, -u, app.py]  # needs python3-psycopg and python3-redis on the hosts
+files: [app.py, index.html]
+probe: /health
+cpu_millis: 250
+memory_mib: 256
+hostnames: ["*"]  # shares the gateways' addresses with the bank
+routes:
+  - prefix: /mobile/
+database: true
+cache: { memory_mib: 16 }
+services: [bank]

@@ -1,0 +1,130 @@
+"""Operates the platform under test: its CLI, its units and its faults."""
+
+import contextlib
+import json
+import os
+import signal
+import subprocess
+import time
+import uuid
+from pathlib import Path
+
+DUJIANG = os.path.abspath(os.environ["DUJIANG"])
+DATA = Path(os.environ["DUJIANG_DATA"]).resolve()
+PREFIX = os.environ["DUJIANG_PREFIX"]
+IMAGE = os.environ.get("IMAGE") or None
+
+DATA_CENTERS = HOME, NEAR, FAR = "chengdu-1", "chengdu-2", "guiyang-1"
+EXIT_FAILED, EXIT_INVALID, EXIT_REJECTED = 1, 2, 3
+TIMEOUT = 120
+POLL_INTERVAL = 0.2
+
+
+def host_address(dc):
+    return f"{PREFIX}.{11 + DATA_CENTERS.index(dc)}.1"
+
+
+def unique(prefix):
+    return f"{prefix}-{uuid.uuid4().hex[:12]}"
+
+
+def wait_for(description, observe, accept=bool, timeout=TIMEOUT):
+    """Returns the first observation that is accepted. A failed observation is repeated, and a timeout reports the last one."""
+    deadline = time.monotonic() + timeout
+    while True:
+        try:
+            if accept(last := observe()):
+                return last
+        except (AssertionError, OSError) as error:
+            last = error
+        if time.monotonic() > deadline:
+            raise AssertionError(f"timed out waiting for {description}; last observation: {last!r}")
+        time.sleep(POLL_INTERVAL)
+
+
+def run(*command, stdin="", status=0, cwd=None):
+    """Checks the exit status and returns standard output, preceded by standard error if a failure is expected."""
+    command = [str(word) for word in command]
+    result = subprocess.run(command, input=stdin, capture_output=True, text=True, cwd=cwd, timeout=3 * TIMEOUT)
+    if result.returncode != status:
+        raise AssertionError(f"{' '.join(command)} exited with {result.returncode}, not {status}:\n{result.stderr}{result.stdout}")
+    return result.stderr + result.stdout if status else result.stdout
+
+
+def dujiang(*args, **options):
+    return run(DUJIANG, *args, "--data", DATA, **options)
+
+
+def get(kind, name):
+    return json.loads(dujiang("get", kind, name, "-o", "json"))
+
+
+def apply(kind, name, **spec):
+    dujiang("apply", "-f", "-", stdin=json.dumps({"apiVersion": "dujiang/v1", "kind": kind, "metadata": {"name": name}, "spec": spec}))
+
+
+def homes():
+    return {name: view["unit"]["status"]["home"] for name, view in json.loads(dujiang("status", "-o", "json"))["units"].items()}
+
+
+def wait_replicated():
+    dujiang("wait", "units", "--for", "condition=FullyReplicated", "--timeout", f"{TIMEOUT}s")
+
+
+def move(unit, dc):
+    """Makes `dc` the unit's home, unless it already is."""
+    if get("unit", unit)["status"]["home"] != dc:
+        wait_for(f"{unit} to be movable to {dc}", lambda: dujiang("move", unit, "--to", dc, "--dry-run"), lambda _: True)
+        dujiang("move", unit, "--to", dc, "--timeout", f"{TIMEOUT}s")
+
+
+def find_processes(accept):
+    """The /proc directories of the processes for which `accept(directory, arguments)` is true."""
+    found = []
+    for directory in Path("/proc").glob("[0-9]*"):
+        with contextlib.suppress(OSError):
+            if accept(directory, (directory / "cmdline").read_text(errors="replace").split("\0")):
+                found.append(directory)
+    return found
+
+
+def control_pid():
+    def is_control(directory, arguments):
+        if arguments[1:2] != ["control"]:
+            return False
+        variables = (directory / "environ").read_text(errors="replace").split("\0")
+        return any(name == "DUJIANG_DATA" and Path(value).resolve() == DATA for name, _, value in (it.partition("=") for it in variables))
+
+    return int(wait_for("one control server", lambda: find_processes(is_control), lambda found: len(found) == 1)[0].name)
+
+
+def wait_control():
+    """Waits until the control server has current reports from all agents and gateways."""
+
+    def is_complete(status):
+        return all(status[kind].get(dc, {}).get("reporting") for kind in ["agents", "gateways"] for dc in DATA_CENTERS)
+
+    wait_for("all data centers to report", lambda: json.loads(dujiang("status", "-o", "json")), is_complete)
+
+
+@contextlib.contextmanager
+def frozen(pid):
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        with contextlib.suppress(ProcessLookupError):
+            os.kill(pid, signal.SIGCONT)
+
+
+@contextlib.contextmanager
+def powered_off(dc):
+    """The supervisor kills the processes of a data center while its marker exists. Pods are not among them."""
+    marker = DATA / "run/power-off" / dc
+    marker.touch()
+    try:
+        yield
+    finally:
+        marker.unlink()
+        wait_control()
+        wait_replicated()

@@ -1,0 +1,376 @@
+"""The application contract, which both runtimes must fulfill."""
+
+import json
+import os
+import queue
+import unittest
+from datetime import datetime, timezone
+from email.utils import parsedate_to_datetime
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import grpc
+
+import applications
+import cluster
+from applications import echo, intruder, job_runs, outbox_insert, pending_messages, rates, receipts, shop, site, stock
+from clients import REQUEST_TIMEOUT, Client, Load
+from cluster import DATA, DATA_CENTERS, EXIT_FAILED, EXIT_INVALID, EXIT_REJECTED, FAR, HOME, IMAGE, NEAR
+from cluster import dujiang, host_address, unique, wait_for
+from writers import PsycopgWriter, wait_for_commits
+
+# Only root can give a process another user.
+IS_ISOLATED = bool(IMAGE) or os.geteuid() == 0
+FIRST_APPLICATION_UID = 500_000
+AMBIGUOUS_SEGMENTS = ["../admin", "..%2Fadmin", "%2e%2e/admin", "a%23b", "a%"]
+FORBIDDEN = 403, "identity.forbidden"
+
+
+def token_of(application):
+    return urlsplit(application.describe()["env"]["DATABASE_URL"]).password
+
+
+class RuntimeTestCase(unittest.TestCase):
+    maxDiff = None
+
+    def failed_rollout(self, status=EXIT_FAILED, **changes):
+        """Deploys a defective version of `stock`, checks that the old one serves throughout, and returns the CLI's output."""
+        application = stock()
+        instances = wait_for("one instance", application.instances, lambda seen: len(seen) == 1)
+        self.addCleanup(application.deploy)
+        with Load(lambda dc: self.assertIn(application.via(dc).invoke("describe")["instance"], instances)):
+            return application.deploy(status, **changes)
+
+
+class Contract(RuntimeTestCase):
+    def assert_unprivileged(self, uid):
+        if IMAGE:
+            self.assertNotEqual(uid, 0)
+        elif IS_ISOLATED:
+            self.assertGreater(uid, FIRST_APPLICATION_UID)
+        else:
+            self.assertEqual(uid, os.geteuid())
+
+    def assert_job_runs_at_home(self):
+        instance = shop().describe()["instance"]
+        # A run can have begun on an instance that has since been replaced.
+        wait_for("a job run at the home", lambda: job_runs(1)[-1][0], lambda seen: seen == instance)
+        runs = job_runs(2)
+        self.assertEqual({run[0] for run in runs}, {instance})
+        self.assertEqual(len({run[1] for run in runs}), len(runs), "each run has its own idempotency key")
+
+    # Programs and rollouts
+
+    def test_http_server_runs_unmodified(self):
+        self.assertEqual(site().request("/index.html")[:2], (200, applications.INDEX_PAGE))
+        if not IMAGE:
+
+            def is_site(directory, arguments):
+                return arguments[1:3] == ["-m", "http.server"] and (directory / "cwd").readlink().is_relative_to(DATA)
+
+            [process] = cluster.find_processes(is_site)
+            self.assert_unprivileged(int((process / "status").read_text().split("Uid:")[1].split()[0]))
+
+    def test_program_is_unprivileged_and_has_only_its_bindings(self):
+        description = shop().describe()
+        env = description["env"]
+        self.assert_unprivileged(description["uid"])
+        self.assertEqual([name for name in env if name.startswith("DUJIANG_")], [])
+        self.assertEqual([name for name in env if name.startswith("SERVICE_")], ["SERVICE_STOCK_URL"])
+        self.assertEqual(env["OTEL_SERVICE_NAME"], "shop")
+        self.assertEqual(shop().sql("SELECT rolname, rolsuper FROM pg_roles WHERE rolname = current_user"), [["shop", False]])
+
+    def test_standard_output_is_logged(self):
+        line = unique("line")
+        stock().invoke("log", line=line)
+        wait_for("the log line", lambda: dujiang("app", "logs", "stock", "-n", 50), lambda output: line in output)
+
+    def test_crash_loop_shows_cause_and_log(self):
+        output = self.failed_rollout(command=["sh", "-c", 'echo "cannot open ledger $((6 * 7))" >&2; exit 3'])
+        self.assertRegex(output, r"(status|code):? 3\b")
+        self.assertIn("cannot open ledger 42", output)
+
+    def test_mistyped_program_shows_cause(self):
+        output = self.failed_rollout(command=["pyhton3", "http_fixture.py"])
+        self.assertIn("pyhton3", output)
+        self.assertRegex(output, "(?i)no such file|not found")
+
+    def test_missing_image_shows_cause(self):
+        output = self.failed_rollout(EXIT_FAILED if IMAGE else EXIT_INVALID, image="registry.invalid/missing:1")
+        self.assertRegex(output, "(?i)ErrImage|ImagePull|pull.*image" if IMAGE else "has no Kubernetes cluster")
+
+    def test_environment_change_fails_no_request(self):
+        application, release = shop(), unique("release")
+        # The change has no other effect, so it is kept instead of being rolled back.
+        application.project["env"] = {"RELEASE": release}
+        with Load(lambda dc: application.via(dc).sql("SELECT 1")):
+            self.assertIn("runs in all data centers", application.deploy())
+        self.assertEqual(application.describe()["env"]["RELEASE"], release)
+
+    def test_scale_within_quota(self):
+        application = stock()
+        self.addCleanup(application.deploy)
+        with Load(lambda dc: application.via(dc).invoke("describe")):
+            for count in [2, 1]:
+                dujiang("app", "scale", "stock", "--instances", count)
+                wait_for(f"{count} instances", application.instances, lambda seen: len(seen) == count)
+        self.assertIn("over quota", dujiang("app", "scale", "stock", "--instances", 32, status=EXIT_REJECTED))
+
+    # Isolation
+
+    def test_hostname_has_one_owner(self):
+        victim, attacker = shop(), intruder()
+        self.addCleanup(attacker.deploy)
+        self.assertIn("is reserved", attacker.deploy(EXIT_INVALID, name="guard-unit", hostnames=[]), "guard-unit-1 is a process")
+        self.assertIn("belongs to shop", attacker.deploy(EXIT_INVALID, hostnames=[attacker.hostname, victim.hostname]))
+        for application in [victim, attacker]:
+            self.assertEqual(application.describe()["env"]["OTEL_SERVICE_NAME"], application.name)
+        for host in ["unowned.localhost", host_address(HOME)]:
+            self.assertNotIn("OTEL_SERVICE_NAME", attacker.request("/", headers={"Host": host}).body, host)
+
+    def test_hostile_application_and_files(self):
+        victim, attacker, secret = shop(), intruder(), unique("secret")
+        dujiang("secret", "set", "shop", "signing-key", stdin=secret)
+        victim.wait_for_setting("secrets", "signing-key", secret)
+        description = victim.describe()
+        targets = {
+            description["env"]["SECRETS_FILE"]: secret,
+            f"/proc/{description['pid']}/environ": token_of(victim),
+            str(DATA / "operator.pem"): "PRIVATE KEY",
+            str(DATA / "dc" / HOME / "resource-cache.json"): "signing-key",
+        }
+        for path, content in targets.items():
+            with self.subTest(path):
+                # Without isolation all programs run as the platform's user, and only an operator may deploy one.
+                self.assertEqual(content in attacker.invoke("read", path=path).get("text", ""), not IS_ISOLATED)
+        if IS_ISOLATED:
+            bindings = Path(attacker.describe()["env"]["CONFIG_FILE"]).with_name("bindings.json")
+            self.assertIn("error", attacker.invoke("read", path=str(bindings)))
+
+    def test_hostile_application_cannot_use_database(self):
+        url, attacker = shop().describe()["env"]["DATABASE_URL"], intruder()
+        own_url = attacker.describe()["env"]["DATABASE_URL"]
+        # In a Pod, the victim's loopback address leads to the attacker's own sidecar.
+        for target, message in [
+            (url.replace(token_of(shop()), "guess"), "password authentication failed"),
+            (url.replace(token_of(shop()), token_of(attacker)), "does not exist" if IMAGE else "password authentication failed"),
+            (own_url.removesuffix("intruder") + "shop", "does not exist"),
+        ]:
+            with self.subTest(target):
+                self.assertIn(message, attacker.invoke("sql", statements=["SELECT 1"], url=target).get("error", ""))
+
+    def test_hostile_application_cannot_use_cache(self):
+        victim, attacker, key = shop(), intruder(), unique("key")
+        victim.cache(f"SET {key} private")
+        endpoint = urlsplit(victim.describe()["env"]["REDIS_URL"]).netloc.rpartition("@")[2]
+        server = f"{host_address(HOME)}:{cluster.get('application', 'shop')['spec']['port'] + 64}"
+        for url in [f"redis://{password}{address}" for address in [endpoint, server] for password in ["", f":{token_of(attacker)}@"]]:
+            with self.subTest(url):
+                self.assertIn("error", attacker.invoke("cache", commands=[["GET", key]], url=url))
+        self.assertEqual(victim.cache(f"GET {key}"), "private")
+
+    def test_hostile_application_cannot_call_undeclared_service(self):
+        victim, attacker, _, _ = shop(), intruder(), stock(), rates()
+        declared = attacker.describe()["env"]["SERVICE_STOCK_URL"]
+        wait_for("the declared service", lambda: attacker.call(url=declared, path="/").json())
+        for callee in ["shop", "rates", "bank"]:
+            with self.subTest(callee):
+                self.assertEqual(attacker.call(url=declared.removesuffix("stock") + callee, path="/").problem(), FORBIDDEN)
+        borrowed = victim.describe()["env"]["SERVICE_STOCK_URL"].replace(token_of(victim), "guess")
+        self.assertIn(attacker.call(url=borrowed, path="/").status, [401, 403])
+
+    # Services, settings, outbox and jobs
+
+    def test_service_call_carries_caller_and_trace(self):
+        caller, callee, trace = shop(), stock(), os.urandom(16).hex()
+        headers = {"traceparent": f"00-{trace}-{os.urandom(8).hex()}-01"}
+        seen = caller.call(service="stock", path="/items/7?fields=a%2Fb", headers=headers).json()
+        self.assertEqual((seen["env"]["OTEL_SERVICE_NAME"], seen["path"]), ("stock", "/items/7?fields=a%2Fb"))
+        self.assertEqual(seen["headers"]["dujiang-caller"], "shop")
+        self.assertEqual(seen["headers"]["traceparent"].split("-")[1], trace)
+        forged = callee.request("/", headers={"dujiang-caller": "shop"}).json()
+        self.assertNotEqual(forged["headers"].get("dujiang-caller"), "shop")
+
+    def test_service_call_with_ambiguous_path_is_rejected(self):
+        caller, _ = shop(), stock()
+        for segment in AMBIGUOUS_SEGMENTS:
+            with self.subTest(segment):
+                self.assertEqual(caller.call(service="stock", path=f"/items/{segment}").problem(), (400, "request.invalid"))
+
+    def test_configuration_reloads_and_rolls_back(self):
+        application, first, second = stock(), unique("first"), unique("second")
+        instances = application.instances()
+        for value in [first, second]:
+            dujiang("config", "set", "stock", f"greeting={value}")
+            application.wait_for_setting("config", "greeting", value)
+        previous = cluster.get("config", "stock")["status"]["history"][1]["version"]
+        self.assertIn(first, dujiang("config", "history", "stock", "-o", "json"))
+        dujiang("config", "rollback", "stock", previous)
+        application.wait_for_setting("config", "greeting", first)
+        self.assertLessEqual(application.instances(), instances, "a reload restarts no instance")
+
+    def test_secret_is_never_in_plain_text(self):
+        application, key, secret = stock(), unique("key"), unique("secret")
+        dujiang("secret", "set", "stock", key, stdin=secret)
+        application.wait_for_setting("secrets", key, secret)
+        files = [path for pattern in ["control/**/*", "dc/*/etcd/**/*"] for path in DATA.glob(pattern) if path.is_file()]
+        # Each source must contain a witness, so that the absence of the secret is significant.
+        for source, text, witness in [
+            ("get secret", dujiang("get", "secret", "stock", "-o", "json"), key),
+            ("audit log", dujiang("audit", "export"), "secrets"),
+            ("control store", b"".join(path.read_bytes() for path in files).decode("latin-1"), key),
+        ]:
+            with self.subTest(source):
+                self.assertEqual((witness in text, secret in text), (True, False))
+        dujiang("secret", "unset", "stock", key)
+        application.wait_for_setting("secrets", key, None)
+
+    def test_outbox_delivers_committed_messages_verbatim(self):
+        sender, _, tag = shop(), stock(), unique("order")
+        body = f'{{"tag": "{tag}", "id": 9007199254740993, "amount": 12345678901.123456780}}'
+        sender.sql("BEGIN", outbox_insert(json.dumps({"tag": tag, "rolled_back": True})), session=tag)
+        [[key]] = sender.sql(outbox_insert(body))
+        wait_for("the delivery", lambda: receipts(tag))
+        sender.sql("ROLLBACK", session=tag)
+        wait_for("an empty outbox", pending_messages, lambda rows: not rows)
+        self.assertEqual({(row[0], row[1]) for row in receipts(tag)}, {(key, body)})
+
+    def test_job_runs_only_at_home(self):
+        self.assert_job_runs_at_home()
+
+    def test_api_lifecycle(self):
+        api, client, _ = "rates-v1", Client("api.rates.localhost"), rates()
+        dujiang("api", "create", api, "--application", "rates", "--version", "v1", "--owner", "treasury", "--prefix", "/v1/rates")
+        self.addCleanup(dujiang, "delete", "api", api, "--yes")
+        dujiang("api", "publish", api, "--zone", "dmz", "--hostname", client.hostname)
+
+        def subscribe(name, rate):
+            key = json.loads(dujiang("api", "subscribe", api, "--external", name, "--rate", rate, "-o", "json"))["api_key"]
+            self.addCleanup(dujiang, "delete", "subscription", name, "--yes")
+            self.assertNotIn(key, dujiang("get", "subscription", name, "-o", "json"))
+            return key
+
+        def request(key, path="/v1/rates/cny"):
+            return client.request(path, headers={"X-Api-Key": key})
+
+        partner, trial = subscribe("partner", 1000), subscribe("trial", 1)
+        wait_for("the API keys", lambda: request(trial).json())
+        self.assertEqual(request(partner).json()["headers"]["dujiang-caller"], "partner")
+        self.assertEqual(client.request("/v1/rates/cny").problem(), (401, "api.key_invalid"))
+        self.assertEqual(request("guess").problem(), (401, "api.key_invalid"))
+        self.assertEqual(request(partner, "/v1/rates-admin").problem(), FORBIDDEN)
+        for path in [f"/v1/rates/{segment}" for segment in AMBIGUOUS_SEGMENTS]:
+            self.assertEqual(request(partner, path).status, 400, path)
+            self.assertEqual(client.curl_http2(path, "-H", f"X-Api-Key: {partner}")[1].status, 400, path)
+        wait_for("the rate limit", lambda: [request(trial).problem() for _ in range(5)], lambda seen: (429, "api.rate_limited") in seen)
+        self.assertEqual(request(partner).status, 200, "each subscription has its own limit")
+
+        sunset = datetime(datetime.now().year + 1, 6, 30, tzinfo=timezone.utc)
+        dujiang("api", "deprecate", api, "--sunset", sunset.strftime("%Y-%m-%dT%H:%M:%SZ"))
+        self.assertEqual(parsedate_to_datetime(wait_for("the Sunset header", lambda: request(partner).headers["Sunset"])), sunset)
+        self.assertIn("deprecated", dujiang("api", "subscribe", api, "--external", "latecomer", status=EXIT_INVALID))
+        wait_for("the consumer", lambda: request(partner) and dujiang("api", "consumers", api), lambda output: "partner" in output)
+
+    # Protocols
+
+    def test_http2(self):
+        for dc in [HOME, FAR]:
+            version, response = shop().via(dc).curl_http2("/upload", "--data-binary", "x" * 100_000)
+            self.assertEqual((version, response.json()["body_bytes"]), ("2", 100_000), dc)
+
+    def test_grpc(self):
+        for dc in [HOME, FAR]:
+            with self.subTest(dc), echo().via(dc).grpc_channel() as channel:
+                response, call = channel.unary_unary("/suite.Echo/Unary").with_call(b"a" * 100_000, timeout=REQUEST_TIMEOUT)
+                self.assertTrue(response == b"A" * 100_000)
+                self.assertIn(("request-bytes", "100000"), call.trailing_metadata())
+
+                requests = queue.SimpleQueue()
+                self.addCleanup(requests.put, None)
+                responses = channel.stream_stream("/suite.Echo/Stream")(iter(requests.get, None), timeout=REQUEST_TIMEOUT)
+                # Each request follows the previous response, so buffering either direction would block the call.
+                for message in [b"one", b"two", b"three"]:
+                    requests.put(message)
+                    self.assertEqual(next(responses), message.upper())
+                requests.put(None)
+                self.assertEqual((list(responses), responses.code()), ([], grpc.StatusCode.OK))
+
+                failure = channel.unary_unary("/suite.Echo/Fail").future(b"", timeout=REQUEST_TIMEOUT)
+                self.assertEqual((failure.code(), failure.details()), (grpc.StatusCode.FAILED_PRECONDITION, "the account is closed"))
+
+    def test_websocket(self):
+        messages = ["都江堰", os.urandom(200), os.urandom(100_000)]
+        for dc in DATA_CENTERS:
+            with self.subTest(dc):
+                responses, close_code = shop().via(dc).websocket_echo(messages)
+                self.assertEqual((responses == messages, close_code), (True, 1000))
+
+    def test_event_stream_is_not_buffered(self):
+        for dc in [HOME, FAR]:
+            with shop().via(dc).open("/events/3600") as response:
+                self.assertEqual((response.status, response.readline()), (200, b"data: first\n"), dc)
+
+    def test_route_has_its_own_limits(self):
+        application, limit = stock(), applications.LIMITED_BODY_BYTES
+        self.assertEqual(application.request("/strict/upload", b"x" * limit).json()["body_bytes"], limit)
+        self.assertEqual(application.request("/strict/upload", b"x" * (limit + 1)).problem(), (413, "request.too_large"))
+        self.assertEqual(application.request("/upload", b"x" * (limit + 1)).status, 200)
+        self.assertEqual(application.request("/strict/sleep", b'{"seconds": 10}').status, 504)
+        self.assertEqual(application.request("/sleep", b'{"seconds": 2}').status, 200)
+
+    # Cache and moves
+
+    def test_invalidation_aborts_slow_cache_load(self):
+        application, key = shop(), unique("price")
+        fill = ["MULTI", f"SET {key} old", "EXEC"]
+        self.assertIsNone(application.cache(f"WATCH {key}:version", f"GET {key}", session=key))
+        # Deleting an absent key does not abort a transaction that watches it, so an invalidation also increments a version.
+        application.cache("MULTI", f"INCR {key}:version", f"DEL {key}", "EXEC")
+        self.assertIsNone(application.cache(*fill, session=key))
+        self.assertIsNone(application.cache(f"GET {key}"))
+        self.assertEqual(application.cache(f"WATCH {key}:version", *fill, session=key), ["OK"])
+
+    def test_move_away_and_back(self):
+        application, key, kept, temporary = shop(), unique("price"), unique("kept"), unique("temporary")
+        home, doubled = application.describe(), ["SELECT 2 * %s", 21]
+        writer = PsycopgWriter(application)
+        self.addCleanup(writer.close)
+        self.addCleanup(cluster.move, "shop", HOME)
+        settings = ["SET work_mem = '5MB'", "SET app.tenant = 'emei'"]
+        application.sql(*settings, "PREPARE tripled (integer) AS SELECT 3 * $1", doubled, session=kept)
+        application.sql("CREATE TEMPORARY TABLE scratch (id integer)", session=temporary)
+        application.cache(f"SET {key} old")
+        application.cache(f"WATCH {key}:version", session=key)
+
+        def cached():
+            # Connections fail while the cache restarts. The first reply must already be a miss.
+            return wait_for("the cache", lambda: application.cache(f"GET {key}"), lambda _: True)
+
+        wait_for_commits([writer])
+        cluster.move("shop", NEAR)
+        away = application.describe()
+        self.assertNotEqual(away["instance"], home["instance"])
+        self.assertEqual(away["headers"]["dujiang-unit"], "shop")
+        self.assertGreater(int(away["headers"]["dujiang-epoch"]), int(home["headers"]["dujiang-epoch"]))
+        self.assertIsNone(cached())
+        with self.subTest("the job follows the home"):
+            self.assert_job_runs_at_home()
+        wait_for_commits([writer])
+        cluster.move("shop", HOME)
+
+        with self.subTest("no value of an older epoch is served"):
+            self.assertIsNone(cached())
+        with self.subTest("a load that began in an older epoch cannot fill the cache"):
+            application.invoke("cache", commands=[["MULTI"], ["SET", key, "old"], ["EXEC"]], session=key)
+            self.assertIsNone(cached())
+        with self.subTest("an active session has no error"):
+            wait_for_commits([writer])
+            self.assertEqual(writer.stop(), ([], 0))
+        with self.subTest("an idle session keeps its statements and settings"):
+            self.assertEqual(application.sql(doubled, session=kept), [[42]])
+            self.assertEqual(application.sql("EXECUTE tripled (5)", session=kept), [[15]])
+            query = "SELECT current_setting('work_mem'), current_setting('app.tenant')"
+            self.assertEqual(application.sql(query, session=kept), [["5MB", "emei"]])
+        with self.subTest("a session with a temporary table gets a retryable error"):
+            result = application.invoke("sqlstate", query="SELECT * FROM scratch", session=temporary)
+            self.assertEqual(result["sqlstate"], "57P01", result)

@@ -1,0 +1,47 @@
+"""The conformance suite of the process and Kubernetes runtimes.
+
+Usage: /usr/bin/python3 suite.py [Contract | Failures | CLASS.TEST]...
+
+It needs a running platform with the data centers chengdu-1, chengdu-2 and guiyang-1, the user that runs it, and these variables:
+
+    DUJIANG         the binary
+    DUJIANG_DATA    the data directory
+    DUJIANG_PREFIX  the first two octets of the data centers' networks
+    IMAGE           optional: an image with sh, /usr/bin/python3, psycopg, redis and grpcio, which selects Kubernetes
+"""
+
+import sys
+import time
+import unittest
+
+sys.dont_write_bytecode = True
+
+from applications import WORKSPACE
+from contract import Contract
+from failures import Failures
+
+__all__ = ["Contract", "Failures"]
+
+
+class TimedResult(unittest.TextTestResult):
+    """Prints the duration of each test, and each failure at once in case the run is interrupted."""
+
+    def startTest(self, test):
+        self.started, self.reported = time.monotonic(), (len(self.errors), len(self.failures))
+        super().startTest(test)
+
+    def stopTest(self, test):
+        super().stopTest(test)
+        self.stream.writeln(f"    {time.monotonic() - self.started:.1f} s")
+        for _, traceback in self.errors[self.reported[0] :] + self.failures[self.reported[1] :]:
+            self.stream.writeln(traceback)
+        self.stream.flush()
+
+
+class TimedRunner(unittest.TextTestRunner):
+    resultclass = TimedResult
+
+
+if __name__ == "__main__":
+    with WORKSPACE:
+        unittest.main(testRunner=TimedRunner, verbosity=2)
