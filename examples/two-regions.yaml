@@ -56,6 +56,12 @@ applications:
       checker: [dujiang-bank-tools, hook, checker]
       loss_decoder: [dujiang-bank-tools, hook, loss-decoder]
       smoke_test: [dujiang-bank-tools, hook, smoke-test]
+      restore_check: |
+        SELECT format('posting %s is unbalanced', posting) FROM public.entries GROUP BY posting, currency HAVING sum(amount_minor) <> 0
+        UNION ALL
+        SELECT format('the balance of %s differs from its entries', account) FROM public.accounts
+        LEFT JOIN (SELECT account, sum(amount_minor) FROM public.entries GROUP BY account) AS booked USING (account)
+        WHERE balance_minor <> coalesce(sum, 0)
       token:
         scopes: [accounts:read, accounts:open, customers:write, payments:write, cash:write, credit:write, corrections:write, holds:write, business-day:write, ledger:read]
         claims: { principal_type: channel, member: "0000" }

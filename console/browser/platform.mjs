@@ -151,6 +151,7 @@ const steps = {
   async 'shows a database and an application'() {
     await navigate('Databases');
     await page.getByText('9 of 9 healthy').waitFor();
+    await page.getByRole('region', { name: 'Fleet' }).getByRole('row', { name: /^unit-2 \d+\./ }).waitFor();
     await checkPage('databases');
     await page
       .getByRole('row', { name: /unit-2 in chengdu-2/ })
@@ -391,6 +392,33 @@ const steps = {
       .first()
       .waitFor();
     await checkPage('trace');
+  },
+
+  async 'backs up and restores a unit'() {
+    const backups = page.getByRole('region', { name: 'Backups' });
+    await page.goto('/units/unit-2');
+    await button('Back up…').click();
+    await button('Back up').click();
+    await page.getByRole('listitem').getByText('and its WAL are in the repository').first().waitFor();
+    await page.goto('/units/unit-2');
+    await button('Restore…').click();
+    await page.getByLabel('Copy name').fill('inspection');
+    await checkPage('restore');
+    await button('Restore').click();
+    await page.getByRole('listitem').getByText('holds unit-2 as of').first().waitFor();
+    await page.goto('/units/unit-2');
+    await backups.getByRole('cell', { name: 'Full' }).first().waitFor();
+    await page.getByRole('row', { name: /^inspection/ }).waitFor();
+    await checkPage('backups');
+    const name = await page.evaluate(async () => {
+      const { csrf } = await (await fetch('/v1/session')).json();
+      const body = JSON.stringify({ type: 'fleet', params: { job: 'backup', wave_size: 4 } });
+      const headers = { 'content-type': 'application/json', 'x-csrf-token': csrf };
+      return (await (await fetch('/v1/operations', { method: 'POST', headers, body })).json()).metadata.name;
+    });
+    await page.goto(`/operations/${name}`);
+    await page.getByRole('row', { name: '1 (canary) unit-1 Succeeded' }).waitFor();
+    await checkPage('waves');
   },
 
   async 'reports a control plane outage'() {

@@ -7,6 +7,7 @@
   import { live } from '../api/live.svelte';
   import { Query } from '../api/request.svelte';
   import { session } from '../api/session.svelte';
+  import WaveProgress from '../components/databases/WaveProgress.svelte';
   import ApprovalDialog from '../components/operations/ApprovalDialog.svelte';
   import EventTimeline from '../components/operations/EventTimeline.svelte';
   import EvidenceReport from '../components/operations/EvidenceReport.svelte';
@@ -62,6 +63,7 @@
     <summary>YAML</summary>
     <pre>{stringify(operation)}</pre>
   </details>
+  {#if spec.type === 'fleet'}<WaveProgress {operation} />{/if}
   <Section title={t().operations.events}><EventTimeline {operation} /></Section>
   {#if spec.type === 'drill' && live.status}
     {#if !finished}

@@ -181,7 +181,7 @@ impl Cluster {
     /// Builds a `dujiang` command for this platform.
     pub fn command(&self, args: &[&str]) -> Command {
         let mut command = Command::new(self.bin_dir.join("dujiang"));
-        command.args(args).arg("--data").arg(&self.data).stdin(Stdio::null()).kill_on_drop(true);
+        command.arg("--data").arg(&self.data).args(args).stdin(Stdio::null()).kill_on_drop(true);
         command
     }
 

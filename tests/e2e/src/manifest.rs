@@ -66,6 +66,7 @@ pub(crate) fn manifest(networks: &Networks, lists: Option<&[&str]>) -> String {
       checker: [dujiang-bank-tools, hook, checker]
       loss_decoder: [dujiang-bank-tools, hook, loss-decoder]
       smoke_test: [dujiang-bank-tools, hook, smoke-test]
+      restore_check: SELECT posting FROM public.entries GROUP BY posting, currency HAVING sum(amount_minor) <> 0
       token:
         scopes: [accounts:read, accounts:open, customers:write, payments:write, cash:write, credit:write, corrections:write, holds:write, business-day:write, ledger:read]
         claims: {{ principal_type: channel, member: \"0000\" }}

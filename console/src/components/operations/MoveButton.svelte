@@ -9,7 +9,9 @@
 
   let { view, preferred }: { view: UnitView; preferred?: string } = $props();
 
-  const busy = $derived(live.operations.some((operation) => targetUnit(operation) === view.unit.metadata.name && !isFinished(operation)));
+  // Database maintenance, such as a backup, never blocks a move.
+  const exclusive = $derived(live.operations.filter((operation) => !isFinished(operation) && !operation.spec.params['database']));
+  const busy = $derived(exclusive.some((operation) => targetUnit(operation) === view.unit.metadata.name));
 </script>
 
 <ActionButton primary label={t().workflows.move} permission="operations.create" blocked={busy && t().operations.inProgress}>

@@ -15,7 +15,7 @@
   const PAGES = {
     workloads: { applications: 'status.read', units: 'status.read', databases: 'status.read' },
     services: { servicemap: 'metrics.read' },
-    infrastructure: { datacenters: 'status.read', hosts: 'resources.read', operations: 'resources.read' },
+    infrastructure: { datacenters: 'status.read', hosts: 'resources.read', backuprepositories: 'resources.read', operations: 'resources.read' },
     observability: { alerts: 'metrics.read', explore: 'metrics.read' },
     security: { users: 'users.read', audit: 'audit.read' },
   };

@@ -41,6 +41,7 @@ export const messages = {
     infrastructure: 'Infrastructure',
     datacenters: 'Data centers',
     hosts: 'Hosts',
+    backuprepositories: 'Backup repositories',
     operations: 'Operations',
     other: 'Other resources',
     observability: 'Observability',

@@ -1,5 +1,6 @@
 /** English messages. */
 import * as access from './access';
+import * as backups from './backups';
 import * as cloud from './cloud';
 import * as common from './common';
 import * as operations from './operations';
@@ -10,6 +11,7 @@ import * as telemetry from './telemetry';
 export const en = {
   ...common.messages,
   ...access.messages,
+  ...backups.messages,
   ...cloud.messages,
   ...operations.messages,
   ...resources.messages,

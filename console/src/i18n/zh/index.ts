@@ -1,6 +1,7 @@
 /** Chinese messages. */
 import type { Messages } from '../en';
 import * as access from './access';
+import * as backups from './backups';
 import * as cloud from './cloud';
 import * as common from './common';
 import * as operations from './operations';
@@ -11,6 +12,7 @@ import * as telemetry from './telemetry';
 export const zh: Messages = {
   ...common.messages,
   ...access.messages,
+  ...backups.messages,
   ...cloud.messages,
   ...operations.messages,
   ...resources.messages,

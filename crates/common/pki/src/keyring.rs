@@ -16,6 +16,9 @@ use crate::spiffe::{AGENT_DATABASE_ROLE, READ_ONLY_DATABASE_ROLE, REPLICATION_DA
 /// Messages need a separate key: otherwise the signature of the body `UNIT/ROLE` would be a database password.
 const MESSAGE_KEY_LABEL: &[u8] = b"dujiang messages between units";
 
+/// The passphrase of a unit's backups is derived like the password of this role, which does not exist.
+const BACKUP_ROLE: &str = "dujiang_backup";
+
 /// The source of passwords and message signatures. Its debug output is redacted.
 #[derive(Clone)]
 pub struct Keyring {
@@ -95,6 +98,11 @@ impl Keyring {
         }
     }
 
+    /// The passphrase that encrypts a unit's backups. Empty if the keyring lacks it.
+    pub fn backup_passphrase(&self, unit: &UnitId) -> String {
+        self.password(unit, BACKUP_ROLE)
+    }
+
     /// The key of an application, if the keyring has it.
     pub fn application_key(&self, application: &AppId) -> Option<ApplicationKey> {
         match &self.passwords {
@@ -124,6 +132,7 @@ impl Keyring {
         let passwords = units.into_iter().map(|(unit, application)| {
             let roles = [
                 AGENT_DATABASE_ROLE,
+                BACKUP_ROLE,
                 READ_ONLY_DATABASE_ROLE,
                 REPLICATION_DATABASE_ROLE,
                 application.as_str(),

@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
+use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::host::HostSpec;
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
 use dujiang_api::publication::ApiSpec;
@@ -26,7 +27,8 @@ use crate::error::{ApiResult, chain, store_unreachable};
 use crate::state::App;
 use crate::stream::encode;
 
-const PLURALS: [&str; 7] = [
+const PLURALS: [&str; 8] = [
+    BackupRepositorySpec::PLURAL,
     ApplicationSpec::PLURAL,
     DataCenterSpec::PLURAL,
     HostSpec::PLURAL,

@@ -73,8 +73,12 @@ actions! {
     UnitsRebuild = "units.rebuild", Change;
     /// Read the reports that an application declares.
     ReportsRead = "reports.read", Denied;
-    /// Obtain read-only database credentials, or read loss manifests.
+    /// List the versions, sizes, backups and copies of databases.
+    DatabasesList = "databases.list", Denied;
+    /// Obtain read-only database credentials, or read sessions and loss manifests.
     DatabasesRead = "databases.read", Start;
+    /// Back up, restore, configure or upgrade a database, or cancel a session.
+    DatabasesMaintain = "databases.maintain", Change;
     /// Obtain the credentials of an application in dev/test, to run it locally.
     ApplicationsRun = "applications.run", Start;
     /// Drain traffic from a data center, or restore it.

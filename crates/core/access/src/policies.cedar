@@ -59,6 +59,7 @@ permit (
         Action::"metrics.read",
         Action::"routing.read",
         Action::"resources.read",
+        Action::"databases.list",
         Action::"readiness.read",
         Action::"evidence.read"
     ],
@@ -227,6 +228,7 @@ permit (
         Action::"operations.create",
         Action::"units.allow-failover",
         Action::"units.rebuild",
+        Action::"databases.maintain",
         Action::"datacenters.drain",
         Action::"hosts.drain",
         Action::"alerts.silence",

@@ -23,6 +23,9 @@ pub struct HooksSpec {
     /// Sends a first request after `dujiang up`.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub smoke_test: Vec<String>,
+    /// An SQL query that a test restore runs on the restored unit. Each row, of one column, describes a violation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub restore_check: Option<String>,
     /// The access token that hooks receive.
     pub token: TokenSpec,
 }

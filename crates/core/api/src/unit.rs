@@ -78,6 +78,15 @@ pub struct UnitSpec {
     /// PostgreSQL's `shared_buffers` in MiB. A change takes effect when a replica restarts.
     #[serde(default = "default_buffers_mb")]
     pub buffers_mb: u16,
+    /// PostgreSQL's version at creation, such as `18.4`; upgrades change `status.version`. Default: the newest on the host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    /// PostgreSQL parameters. Those that need a restart take effect with `dujiang db restart`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub parameters: BTreeMap<String, String>,
+    /// The `BackupRepository`. Default: the one named `default`, if it exists.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub backup_repository: Option<String>,
 }
 
 /// Default `shared_buffers` in MiB: small, because many replicas share a host.
@@ -94,13 +103,25 @@ impl UnitSpec {
     pub fn owns(&self, slot: Slot) -> bool {
         self.slots.iter().any(|range| range.contains(slot))
     }
+
+    /// The name of the unit's backup repository. The default one need not exist.
+    pub fn repository(&self) -> &str {
+        self.backup_repository.as_deref().unwrap_or(crate::backup::DEFAULT_REPOSITORY)
+    }
+}
+
+impl Unit {
+    /// The PostgreSQL version that replicas start with, if the unit specifies one.
+    pub fn version(&self) -> Option<&str> {
+        self.status.version.as_deref().or(self.spec.version.as_deref())
+    }
 }
 
 /// Lifecycle phase of a unit. Only `dujiang-unit` decides transitions.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(tag = "name", rename_all = "lowercase")]
 pub enum Phase {
-    /// The home creates the database; no client is served yet.
+    /// The home creates the database or installs an activated copy; no client is served.
     Initializing,
     /// The home serves.
     Serving,
@@ -225,6 +246,20 @@ pub struct Placement {
     pub evicting: bool,
 }
 
+/// The replacement of a unit's database by a copy. A replica that has seen only earlier epochs holds the replaced data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Activation {
+    /// The first epoch of the new data.
+    pub epoch: Epoch,
+    /// The copy's name.
+    pub copy: String,
+    /// The copy's data center.
+    pub dc: DcId,
+    /// When the unit was switched.
+    #[schema(value_type = String, format = DateTime)]
+    pub at: Timestamp,
+}
+
 /// The controller's decisions about a unit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct UnitStatus {
@@ -265,9 +300,20 @@ pub struct UnitStatus {
     /// The most recent periods whose commits are not proven to be replicated, oldest first.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub unverified: Vec<UnverifiedInterval>,
+    /// The PostgreSQL version of the last upgrade.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub version: Option<String>,
+    /// The last activation of a copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub activation: Option<Activation>,
 }
 
 impl UnitStatus {
+    /// Whether an activation has replaced the data of a replica that has seen no later epoch than this.
+    pub fn supersedes(&self, epoch_seen: Epoch) -> bool {
+        self.activation.as_ref().is_some_and(|activation| epoch_seen < activation.epoch)
+    }
+
     /// The host of the replica in a data center.
     pub fn host_in(&self, dc: &DcId) -> Option<&HostId> {
         self.placement.get(dc).map(|placement| &placement.host)

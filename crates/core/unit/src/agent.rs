@@ -281,7 +281,7 @@ fn become_primary(view: &AgentView, unit: &Unit) -> Step {
     }
     match (&local.process, local.data) {
         (Process::Stopped { .. }, Data::Absent | Data::Broken)
-            if unit.status.phase == Phase::Initializing =>
+            if unit.status.phase == Phase::Initializing && unit.status.activation.is_none() =>
         {
             act(Action::Init, "the unit is initializing and has no database yet")
         }

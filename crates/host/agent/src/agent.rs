@@ -61,10 +61,9 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
     background.spawn(cache_file::persist(cache_path, options.host.clone(), resources.clone()));
     background.spawn(Arc::clone(&shared.certificates).run(resources.clone(), renewed));
     background.spawn(jwks::refresh(options.clone(), shared.control.clone(), resources.clone(), key_cache));
-    match installation.version().await {
-        Ok(version) => drop(shared.versions.insert("postgresql".to_owned(), version)),
-        Err(error) => tracing::warn!(error = error.chain(), "cannot read the PostgreSQL version"),
-    }
+    let alternatives = installation.alternatives().await;
+    let default = alternatives.iter().find(|(_, it)| **it == installation);
+    shared.versions.extend(default.map(|(version, _)| ("postgresql".to_owned(), version.clone())));
 
     let (shared, report_now, stopped) = (Arc::new(shared), Arc::new(Notify::new()), Arc::new(Notify::new()));
     let reporter = Reporter::new(shared.clone(), resources.clone());
@@ -81,6 +80,7 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
         context,
         keyring,
         installation,
+        alternatives,
         instances,
         tasks,
         serving: None,
@@ -129,6 +129,8 @@ struct Agent {
     context: TaskContext,
     keyring: KeyringFile,
     installation: Installation,
+    /// The installed versions as of the start or the last end of a task.
+    alternatives: BTreeMap<String, Installation>,
     instances: Instances,
     tasks: BTreeMap<UnitId, JoinHandle<()>>,
     serving: Option<JoinHandle<()>>,
@@ -143,7 +145,7 @@ impl Agent {
             if let Some(host) = resources.hosts.get(&name) {
                 self.serve(&host.spec);
                 self.keyring.ensure(&self.shared.control, &resources, (&name, &host.spec.dc)).await;
-                self.reconcile_tasks(&resources);
+                self.reconcile_tasks(&resources).await;
                 self.instances.apply(&resources, self.keyring.get()).await;
             } else if resources.removed_hosts.contains(name.as_str()) {
                 return tracing::warn!(host = %name, "this host was removed from the platform");
@@ -167,10 +169,18 @@ impl Agent {
     }
 
     /// Spawns a task for each unit with a local replica, and removes finished tasks.
-    fn reconcile_tasks(&mut self, resources: &ResourceCache) {
+    async fn reconcile_tasks(&mut self, resources: &ResourceCache) {
         // Replicas cannot start or connect before the database certificate is issued.
         if !self.shared.options.role_identity_file(Role::Postgres).exists() {
             return;
+        }
+        let Options { host, dc, .. } = &self.shared.options;
+        let lacks_version = |(name, unit): (&UnitId, &Arc<Unit>)| {
+            !self.tasks.contains_key(name)
+                && unit.version().is_some_and(|it| !self.alternatives.contains_key(it))
+        };
+        if self.tasks.values().any(JoinHandle::is_finished) || resources.units_on(host).any(lacks_version) {
+            self.alternatives = self.installation.alternatives().await;
         }
         let mut handles = lock(&self.shared.handles);
         self.tasks.retain(|unit, task| {
@@ -179,14 +189,15 @@ impl Agent {
             }
             !task.is_finished()
         });
-        let Options { host, dc, .. } = &self.shared.options;
         for (name, unit) in resources.units_on(host) {
             let keyring = self.keyring.get().filter(|keyring| keyring.covers(name));
             if let (Some(keyring), Some((_, address))) = (keyring, resources.replica(name, dc))
                 && !self.tasks.contains_key(name)
             {
-                let settings = self.settings(name, unit, address, keyring.clone());
-                let (handle, task) = task::spawn(settings, self.context.clone());
+                let mut settings = self.settings(name, unit, address, keyring.clone());
+                let selected = self.installation.select(&self.alternatives, unit.version(), &settings.dir);
+                let missing = selected.map(|installation| settings.installation = installation).err();
+                let (handle, task) = task::spawn(settings, missing, self.context.clone());
                 handles.insert(name.clone(), handle);
                 self.tasks.insert(name.clone(), task);
             }
@@ -213,6 +224,7 @@ impl Agent {
             guard: self.shared.options.program.clone(),
             env: self.shared.options.env(),
             tuning: Tuning::of(&unit.spec),
+            parameters: unit.spec.parameters.clone(),
         }
     }
 

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::host::{Host, HostSpec};
 use dujiang_api::platform::{Application, ApplicationSpec, DataCenter, DataCenterSpec};
 use dujiang_api::publication::ApiSpec;
@@ -28,6 +29,7 @@ pub(crate) struct ResourceCache {
     /// With encrypted values.
     pub(crate) secrets: BTreeMap<AppId, Arc<Object<SecretSpec>>>,
     pub(crate) apis: BTreeMap<String, Arc<Object<ApiSpec>>>,
+    pub(crate) repositories: BTreeMap<String, Arc<Object<BackupRepositorySpec>>>,
     /// Hosts whose deletion was seen. Absence alone can also mean that a host is not created yet.
     pub(crate) removed_hosts: BTreeSet<String>,
 }
@@ -85,6 +87,7 @@ impl ResourceCache {
                     ConfigSpec::KIND => self.configs.retain(|id, _| id.as_str() != name),
                     SecretSpec::KIND => self.secrets.retain(|id, _| id.as_str() != name),
                     ApiSpec::KIND => drop(self.apis.remove(&name)),
+                    BackupRepositorySpec::KIND => drop(self.repositories.remove(&name)),
                     HostSpec::KIND => {
                         self.hosts.retain(|id, _| id.as_str() != name);
                         self.removed_hosts.insert(name);
@@ -111,6 +114,9 @@ impl ResourceCache {
             ConfigSpec::KIND => drop(self.configs.insert(from_value(name)?, Arc::new(item.typed()?))),
             SecretSpec::KIND => drop(self.secrets.insert(from_value(name)?, Arc::new(item.typed()?))),
             ApiSpec::KIND => drop(self.apis.insert(from_value(name)?, Arc::new(item.typed()?))),
+            BackupRepositorySpec::KIND => {
+                drop(self.repositories.insert(from_value(name)?, Arc::new(item.typed()?)));
+            }
             // Skipping the item could make a unit look deleted, which stops its database.
             kind => return Err(Error::Stream(format!("unexpected kind {kind}"))),
         }

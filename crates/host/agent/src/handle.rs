@@ -19,6 +19,7 @@ use jiff::{SignedDuration, Timestamp};
 use tokio::sync::mpsc;
 
 use crate::cache::ResourceCache;
+use crate::maintenance::Maintenance;
 
 /// Capacity of the grant queue. A later grant supersedes earlier ones.
 const GRANTS_MAX: usize = 4;
@@ -41,7 +42,7 @@ pub(crate) struct ReplicaHandle {
     restart: Mutex<RestartState>,
     grants: mpsc::Sender<HeldLease>,
     /// Set once the replica is open. The task owns it.
-    replica: OnceLock<Weak<Replica>>,
+    replica: OnceLock<(Weak<Replica>, Weak<Maintenance>)>,
 }
 
 /// The latest observation.
@@ -97,15 +98,20 @@ impl ReplicaHandle {
         )
     }
 
-    /// Publishes the opened replica for metrics and drift reports.
-    pub(crate) fn set_replica(&self, replica: &Arc<Replica>) {
+    /// Publishes the opened replica for metrics, drift reports and jobs.
+    pub(crate) fn set_replica(&self, replica: &Arc<Replica>, maintenance: &Arc<Maintenance>) {
         // Each task calls this once.
-        let _ = self.replica.set(Arc::downgrade(replica));
+        let _ = self.replica.set((Arc::downgrade(replica), Arc::downgrade(maintenance)));
     }
 
     /// The replica, if it is open.
     pub(crate) fn replica(&self) -> Option<Arc<Replica>> {
-        self.replica.get()?.upgrade()
+        self.replica.get()?.0.upgrade()
+    }
+
+    /// The replica's maintenance, if it is open.
+    pub(crate) fn maintenance(&self) -> Option<Arc<Maintenance>> {
+        self.replica.get()?.1.upgrade()
     }
 
     /// Locks the replica's restart state.

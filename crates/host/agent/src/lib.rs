@@ -19,6 +19,7 @@ mod join;
 mod jwks;
 mod keyring;
 mod losses;
+mod maintenance;
 mod member;
 mod metrics;
 mod options;

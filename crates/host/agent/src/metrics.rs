@@ -1,4 +1,4 @@
-//! The agent's Prometheus metrics: reports, replica roles, replication lag, health and drift.
+//! The agent's Prometheus metrics: reports, replica roles, replication lag, health, drift and backups.
 
 #![expect(clippy::cast_precision_loss, reason = "Prometheus samples are floats")]
 
@@ -9,7 +9,9 @@ use std::time::UNIX_EPOCH;
 use dujiang_api::UnitId;
 use dujiang_api::health::ReplayMode;
 use dujiang_api::report::{ReplicaReport, ReplicaState};
+use dujiang_database::report::BackupStatus;
 use dujiang_service::metrics::MetricFamily;
+use jiff::Timestamp;
 use prometheus_client::metrics::counter::Counter;
 
 use crate::cache::ResourceCache;
@@ -40,6 +42,27 @@ const GAUGES: [UnitGauge; 7] = [
     }),
 ];
 
+/// Name, help text and value of a time that a primary exports, as 0 if there is none.
+type BackupGauge = (&'static str, &'static str, fn(&BackupStatus) -> Option<Timestamp>);
+
+const BACKUP_GAUGES: [BackupGauge; 3] = [
+    (
+        "dujiang_agent_backup_timestamp_seconds",
+        "Unix time of the newest backup, or 0",
+        BackupStatus::backed_up_at,
+    ),
+    (
+        "dujiang_agent_backup_verified_timestamp_seconds",
+        "Unix time of the last successful test restore, or 0",
+        BackupStatus::verified_at,
+    ),
+    (
+        "dujiang_agent_restorable_timestamp_seconds",
+        "The latest restorable Unix time, or 0",
+        BackupStatus::restorable_until,
+    ),
+];
+
 /// The counters that the reporter increments. All other values are read at scrape time.
 #[derive(Debug, Default)]
 pub(crate) struct Metrics {
@@ -55,6 +78,9 @@ impl Metrics {
     ) -> Vec<MetricFamily> {
         let (gauge, counter) = (MetricFamily::gauge, MetricFamily::counter);
         let mut gauges = GAUGES.map(|(name, help, _)| gauge(name, help));
+        let mut backups = BACKUP_GAUGES.map(|(name, help, _)| gauge(name, help));
+        let mut failing =
+            gauge("dujiang_agent_backup_failing", "1 if WAL archiving or the last backup has failed");
         let mut lag = gauge("dujiang_agent_standby_lag_bytes", "Replication lag of a standby");
         let mut lease_lost =
             gauge("dujiang_agent_lease_lost_timestamp_seconds", "Unix time of the last lease expiry, or 0");
@@ -70,6 +96,11 @@ impl Metrics {
                 }
             }
             if let ReplicaState::Primary { standbys, .. } = report.state {
+                let status = handle.maintenance().and_then(|it| it.report()?.backups).unwrap_or_default();
+                for (family, (_, _, time)) in backups.iter_mut().zip(BACKUP_GAUGES) {
+                    family.add(vec![unit()], time(&status).map_or(0, Timestamp::as_second) as f64);
+                }
+                failing.add(vec![unit()], status.error.is_some().into());
                 for (dc, standby) in standbys {
                     lag.add(vec![unit(), ("standby", dc.to_string())], standby.lag_bytes as f64);
                 }
@@ -89,6 +120,10 @@ impl Metrics {
             .with_value(self.reports_sent.get() as f64);
         let failed = counter("dujiang_agent_reports_failed", "Reports sent while no leader was responding")
             .with_value(self.reports_failed.get() as f64);
-        gauges.into_iter().chain([lag, lease_lost, drift, drift_at, sent, failed]).collect()
+        gauges
+            .into_iter()
+            .chain(backups)
+            .chain([failing, lag, lease_lost, drift, drift_at, sent, failed])
+            .collect()
     }
 }

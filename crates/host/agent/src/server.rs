@@ -1,5 +1,6 @@
-//! The agent's HTTPS endpoints: promises for peer agents, faults and loss records for control servers, health and metrics.
+//! The agent's HTTPS endpoints: promises for peer agents, faults, loss records and jobs for control servers, health and metrics.
 
+use std::collections::BTreeMap;
 use std::future::pending;
 use std::io;
 use std::net::SocketAddr;
@@ -15,6 +16,7 @@ use axum::{Json, Router};
 use dujiang_api::drill::HostFault;
 use dujiang_api::protocol::PromiseRequest;
 use dujiang_api::{Code, Problem, UnitId};
+use dujiang_database::command::JobRequest;
 use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
 use dujiang_service::http::{Limits, Server, problem_response};
 use dujiang_service::metrics;
@@ -79,6 +81,8 @@ fn router(app: App) -> Router {
         .route("/v1/faults", post(inject_fault))
         .route("/v1/responses", get(response_journal))
         .route("/v1/units/{unit}/losses", get(loss_manifests))
+        .route("/v1/units/{unit}/jobs", post(poll_job))
+        .route("/v1/databases", get(database_reports))
         .route_layer(from_fn(require_control));
     Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
@@ -118,6 +122,23 @@ async fn inject_fault(State(app): State<App>, Json(fault): Json<HostFault>) -> R
 async fn loss_manifests(State(app): State<App>, Path(unit): Path<UnitId>) -> Response {
     let result = spawn_blocking(move || losses::loss_manifests(&app.shared.options.dir(), &unit)).await;
     respond(result.map_err(io::Error::from).flatten().map(Json))
+}
+
+async fn poll_job(
+    State(app): State<App>,
+    Path(unit): Path<UnitId>,
+    Json(request): Json<JobRequest>,
+) -> Response {
+    match app.shared.handles().get(&unit).and_then(|handle| handle.maintenance()) {
+        Some(maintenance) => Json(maintenance.poll(request).await).into_response(),
+        None => problem_response(&Problem::new(Code::NotFound, format!("the replica of {unit} is not open"))),
+    }
+}
+
+async fn database_reports(State(app): State<App>) -> Response {
+    let handles = app.shared.handles().into_iter();
+    let reports = handles.filter_map(|(unit, handle)| Some((unit, handle.maintenance()?.report()?)));
+    Json(reports.collect::<BTreeMap<_, _>>()).into_response()
 }
 
 async fn response_journal(State(app): State<App>) -> Response {

@@ -51,6 +51,8 @@ impl Replica {
              CREATE ROLE {app}; {} {} {} {}
              CREATE ROLE dujiang_reader BYPASSRLS IN ROLE {app};
              GRANT pg_monitor, pg_checkpoint TO {ROLE_REPLICATION};
+             GRANT EXECUTE ON FUNCTION pg_backup_start, pg_backup_stop, pg_switch_wal, pg_create_restore_point
+             TO {ROLE_REPLICATION};
              GRANT EXECUTE ON FUNCTION pg_ls_dir(text, boolean, boolean), pg_stat_file(text, boolean),
              pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean) TO {ROLE_REPLICATION};\n\n\
              CREATE DATABASE {app};\n\n\

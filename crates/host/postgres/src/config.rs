@@ -1,7 +1,7 @@
 //! Generates PostgreSQL's configuration from the replica's state. The files are outside the data directory,
 //! so base backups and rewinds do not copy another replica's.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard};
@@ -46,6 +46,10 @@ pub(crate) struct ConfigFiles {
 #[derive(Debug, Default)]
 struct WrittenConfig {
     main: Option<String>,
+    /// The part of `main` before the unit's own parameters.
+    managed: String,
+    /// The unit's own parameters.
+    custom: BTreeMap<String, String>,
     hba: Option<String>,
     /// Every value of every parameter so far.
     values: BTreeSet<(&'static str, String)>,
@@ -58,7 +62,10 @@ impl ConfigFiles {
         Self {
             dir: settings.dir.join("conf"),
             auto: settings.dir.join("pgdata/postgresql.auto.conf"),
-            written: Arc::default(),
+            written: Arc::new(Mutex::new(WrittenConfig {
+                custom: settings.parameters.clone(),
+                ..WrittenConfig::default()
+            })),
             drift: Arc::new(Mutex::new(DriftLog::new(settings.unit.clone(), settings.dc.clone(), serving))),
         }
     }
@@ -113,14 +120,34 @@ impl ConfigFiles {
         // An override is recorded before the new content erases it.
         self.revert(&written, installation)?;
         let values = parameters(settings, state, self, name);
-        let (main, hba) = (main_text(&values), hba_text(settings, state));
+        let (managed, hba) = (main_text(&values), hba_text(settings, state));
+        let main = with_custom(&managed, &written.custom);
         written.values.extend(values);
         installation.write_private(&self.main(), &main)?;
-        written.main = Some(main);
+        (written.main, written.managed) = (Some(main), managed);
         installation.write_private(&self.hba(), &hba)?;
         written.hba = Some(hba);
         self.drift().serving = state.primary_epoch.filter(|_| state.open);
         Ok(())
+    }
+
+    /// Replaces the unit's own parameters, and returns true if that changed the file. The managed parameters stay as last
+    /// written, because an action may have written them ahead of the persisted state. Blocks on the disk.
+    pub(crate) fn set_parameters(
+        &self,
+        custom: BTreeMap<String, String>,
+        installation: &Installation,
+    ) -> Result<bool, PostgresError> {
+        let mut written = lock(&self.written);
+        let is_changed = written.main.is_some() && written.custom != custom;
+        if is_changed {
+            self.revert(&written, installation)?;
+            let main = with_custom(&written.managed, &custom);
+            installation.write_private(&self.main(), &main)?;
+            written.main = Some(main);
+        }
+        written.custom = custom;
+        Ok(is_changed)
     }
 
     /// The log of detected overrides.
@@ -362,6 +389,17 @@ fn main_text(values: &[(&str, String)]) -> String {
     let mut text = "# Written by the agent; changes are overwritten.\n".to_owned();
     for (name, value) in values {
         let _ = writeln!(text, "{name} = '{}'", value.replace('\'', "''"));
+    }
+    text
+}
+
+/// Appends a unit's own parameters, which override earlier lines. Validation has restricted their names and characters.
+fn with_custom(managed: &str, custom: &BTreeMap<String, String>) -> String {
+    let mut text = managed.to_owned();
+    for (name, value) in
+        custom.iter().filter(|(name, value)| dujiang_api::parameters::check(name, value).is_ok())
+    {
+        let _ = writeln!(text, "{name} = '{value}'");
     }
     text
 }

@@ -23,6 +23,10 @@ use crate::guard::UserIds;
 const ENV_BIN: &str = "DUJIANG_PG_BIN";
 /// Contains one directory per major version.
 const DEBIAN: &str = "/usr/lib/postgresql";
+/// Further directories of binaries, separated by colons, from which a unit's version is selected.
+const ENV_PATH: &str = "DUJIANG_PG_PATH";
+/// Contains one directory per further release, so that two of one major version can be installed together.
+const OPTIONAL: &str = "/opt/postgresql";
 /// Oldest major version: `pg_rewind --config-file` and the role `pg_checkpoint` came with it.
 const VERSION_MIN: u32 = 15;
 /// The user for PostgreSQL when the agent is root, which PostgreSQL refuses to run as.
@@ -69,7 +73,49 @@ impl Installation {
         Ok(Self { bin, user })
     }
 
-    /// Path of one of the programs.
+    /// All installations on the host by version. Of several with one version, this one is preferred.
+    pub async fn alternatives(&self) -> BTreeMap<String, Self> {
+        let entries = [OPTIONAL, DEBIAN].into_iter().flat_map(fs::read_dir).flatten().flatten();
+        let mut dirs: Vec<PathBuf> = entries.map(|entry| entry.path().join("bin")).collect();
+        dirs.extend(std::env::split_paths(&std::env::var_os(ENV_PATH).unwrap_or_default()));
+        dirs.retain(|bin| *bin != self.bin && bin.is_absolute());
+        dirs.push(self.bin.clone());
+        let mut all = BTreeMap::new();
+        for bin in dirs {
+            let installation = Self { bin, user: self.user };
+            if let Ok(version) = installation.version().await {
+                all.insert(version, installation);
+            }
+        }
+        all
+    }
+
+    /// The one of the `alternatives` for the replica in `dir`: that of `version`, or else one of the same major version as the replica's
+    /// data or as `version`, preferably this one.
+    pub fn select(
+        &self,
+        alternatives: &BTreeMap<String, Self>,
+        version: Option<&str>,
+        dir: &Path,
+    ) -> Result<Self, PostgresError> {
+        let data = fs::read_to_string(dir.join("pgdata/PG_VERSION")).ok();
+        let Some(major) = data.as_deref().or(version).and_then(|text| text.trim().split('.').next()) else {
+            return Ok(self.clone());
+        };
+        // A probe that timed out on a busy host must not keep a replica from starting.
+        if self.bin == Path::new(DEBIAN).join(major).join("bin") && version.is_none() {
+            return Ok(self.clone());
+        }
+        let mut candidates = alternatives.clone();
+        candidates.retain(|found, _| found.split('.').next() == Some(major));
+        let exact = version.and_then(|version| candidates.get(version));
+        let fallback = || candidates.values().find(|it| *it == self).or_else(|| candidates.values().next());
+        exact.or_else(fallback).cloned().ok_or_else(|| {
+            PostgresError::Missing(format!("PostgreSQL {major} is not installed in {DEBIAN} or {OPTIONAL}"))
+        })
+    }
+
+    /// Path of one of the programs, or `program` itself if it is absolute.
     pub fn path(&self, program: &str) -> PathBuf {
         self.bin.join(program)
     }

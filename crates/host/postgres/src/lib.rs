@@ -3,6 +3,7 @@
 //! [`Replica`] executes the actions that the state machine in `dujiang_unit::agent` chooses; each module adds one group
 //! of them. PostgreSQL always runs under a [`guard`], and [`State`] is what survives a restart of the agent.
 
+pub mod backup;
 mod bootstrap;
 mod catalog;
 mod certificate;
@@ -12,6 +13,7 @@ mod enforce;
 mod error;
 pub mod guard;
 mod health;
+mod inspection;
 mod installation;
 mod lifecycle;
 mod losses;

@@ -56,6 +56,8 @@ pub struct Settings {
     pub env: BTreeMap<String, String>,
     /// Memory and WAL sizes.
     pub tuning: Tuning,
+    /// The unit's own PostgreSQL parameters when the replica is opened.
+    pub parameters: BTreeMap<String, String>,
 }
 
 /// Where a server accepts connections.

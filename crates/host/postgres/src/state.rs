@@ -84,7 +84,7 @@ impl State {
     }
 
     /// Writes the file durably.
-    fn write(&self, path: &Path) -> Result<(), PostgresError> {
+    pub(crate) fn write(&self, path: &Path) -> Result<(), PostgresError> {
         files::write_json(path, self).map_err(file_error("write", path))
     }
 }

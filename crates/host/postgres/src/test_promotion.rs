@@ -86,7 +86,11 @@ pub async fn promote_copy(
 
 /// Stops and removes any leftover copy.
 pub async fn clean_up(standby: &Settings) -> Result<(), PostgresError> {
-    let settings = copy_settings(standby);
+    remove_copy(copy_settings(standby)).await
+}
+
+/// Stops the server with these settings and removes its directory, if it exists.
+pub(crate) async fn remove_copy(settings: Settings) -> Result<(), PostgresError> {
     let (dir, installation) = (settings.dir.clone(), settings.installation.clone());
     if !dir.exists() {
         return Ok(());
@@ -151,19 +155,24 @@ impl Replica {
     }
 
     /// Waits until the copy has replayed its WAL. The caller sets the timeout.
-    async fn wait_for_replay(&self) -> Result<(), PostgresError> {
+    pub(crate) async fn wait_for_replay(&self) -> Result<(), PostgresError> {
         loop {
             match self.observe().await? {
                 Process::Standby { position: Some(_), .. } => {
-                    return self.lease(boottime_ms() + LEASE_MS).await;
+                    return self.extend_copy_lease().await;
                 }
                 Process::Stopped { .. } => {
                     return Err(PostgresError::NotStarted("the copy exited".to_owned()));
                 }
-                _ => self.lease(boottime_ms() + LEASE_MS).await?,
+                _ => self.extend_copy_lease().await?,
             }
             sleep(POLL).await;
         }
+    }
+
+    /// Lets a copy's server run for another [`LEASE_MS`].
+    pub(crate) async fn extend_copy_lease(&self) -> Result<(), PostgresError> {
+        self.lease(boottime_ms() + LEASE_MS).await
     }
 
     /// Verifies that the fence accepts the new epoch and rejects the previous one.

@@ -27,6 +27,21 @@ pub fn segment(at: Lsn) -> String {
     format!("{:08X}{:08X}", number / per_id, number % per_id)
 }
 
+/// The file name of the segment with this number.
+pub(crate) fn file_name(timeline: u32, number: u64) -> String {
+    format!("{timeline:08X}{}", segment(Lsn(number * SEGMENT_BYTES)))
+}
+
+/// The first byte of the segment with this file name.
+pub(crate) fn segment_start(name: &str) -> Option<Position> {
+    let (timeline, segment) = parse_name(name)?;
+    let part = |digits| u64::from_str_radix(digits, 16).ok();
+    Some(Position {
+        timeline,
+        flushed: Lsn((part(&segment[..8])? << 32) | (part(&segment[8..])? * SEGMENT_BYTES)),
+    })
+}
+
 /// Splits a segment's file name into timeline and segment. `None` for any other file.
 fn parse_name(name: &str) -> Option<(u32, &str)> {
     let hex = name.len() == 24 && name.bytes().all(|b| b.is_ascii_digit() || (b'A'..=b'F').contains(&b));
@@ -149,8 +164,14 @@ impl History {
     }
 
     /// True for the timeline itself and its ancestors.
-    fn contains(&self, timeline: u32) -> bool {
+    pub(crate) fn contains(&self, timeline: u32) -> bool {
         timeline == self.timeline || self.switchpoint(timeline).is_some()
+    }
+
+    /// The timeline whose file holds all of the segment with this number: the one in effect at its last byte.
+    pub(crate) fn timeline_of_segment(&self, number: u64) -> u32 {
+        let ancestor = self.ancestors.iter().find(|(_, switchpoint)| number < switchpoint.0 / SEGMENT_BYTES);
+        ancestor.map_or(self.timeline, |(timeline, _)| *timeline)
     }
 
     /// The switchpoint of an ancestor; `None` for other timelines.

@@ -242,6 +242,43 @@ tests:
               summary: "WAL replay of unit u in c is paused, delayed or lagging"
               runbook_url: docs/runbooks/ReplayLagHigh.md
 
+  - name: the archive of one unit stops
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_agent_backup_failing{unit="u",dc="a"}', values: "0x10 1x60" }
+      - { series: 'dujiang_agent_restorable_timestamp_seconds{unit="u",dc="a"}', values: "0+60x10 600x60" }
+      - { series: 'dujiang_agent_restorable_timestamp_seconds{unit="v",dc="a"}', values: "0+60x70" }
+    alert_rule_test:
+      - eval_time: 20m
+        alertname: BackupFailing
+        exp_alerts:
+          - exp_labels: { severity: warning, unit: u }
+            exp_annotations:
+              summary: "WAL archiving or the last backup of unit u has failed"
+              runbook_url: docs/runbooks/BackupFailing.md
+      - { eval_time: 30m, alertname: RecoveryWindowStale }
+      - eval_time: 45m
+        alertname: RecoveryWindowStale
+        exp_alerts:
+          - exp_labels: { severity: critical, unit: u }
+            exp_annotations:
+              summary: "The recent commits of unit u cannot be restored from a backup"
+              runbook_url: docs/runbooks/RecoveryWindowStale.md
+
+  - name: the last test restore is nine days old
+    interval: 4m
+    input_series:
+      - { series: 'dujiang_agent_backup_verified_timestamp_seconds{unit="u",dc="a"}', values: "-777600x200" }
+      - { series: 'dujiang_agent_backup_verified_timestamp_seconds{unit="v",dc="a"}', values: "0x200" }
+    alert_rule_test:
+      - eval_time: 13h
+        alertname: BackupNotVerified
+        exp_alerts:
+          - exp_labels: { severity: warning, unit: u }
+            exp_annotations:
+              summary: "No test restore of unit u has succeeded in the last eight days"
+              runbook_url: docs/runbooks/BackupNotVerified.md
+
   - name: witness and gateway down
     interval: 10s
     input_series:

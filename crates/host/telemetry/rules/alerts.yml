@@ -135,6 +135,30 @@ groups:
           summary: "The replica of unit {{ $labels.unit }} in {{ $labels.dc }} has damaged files"
           runbook_url: docs/runbooks/ReplicaDamaged.md
 
+  - name: backups
+    rules:
+      - alert: BackupFailing
+        expr: max by (unit) (dujiang_agent_backup_failing) == 1
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "WAL archiving or the last backup of unit {{ $labels.unit }} has failed"
+          runbook_url: docs/runbooks/BackupFailing.md
+      - alert: RecoveryWindowStale
+        expr: time() - max by (unit) (dujiang_agent_restorable_timestamp_seconds) > 900
+        for: 15m
+        labels: { severity: critical }
+        annotations:
+          summary: "The recent commits of unit {{ $labels.unit }} cannot be restored from a backup"
+          runbook_url: docs/runbooks/RecoveryWindowStale.md
+      - alert: BackupNotVerified
+        expr: time() - max by (unit) (dujiang_agent_backup_verified_timestamp_seconds) > 8 * 86400
+        for: 12h
+        labels: { severity: warning }
+        annotations:
+          summary: "No test restore of unit {{ $labels.unit }} has succeeded in the last eight days"
+          runbook_url: docs/runbooks/BackupNotVerified.md
+
   - name: control
     rules:
       - alert: NoLeader

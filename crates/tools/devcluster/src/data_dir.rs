@@ -126,6 +126,25 @@ impl DataDir {
         data.ensure_secret().map(|()| data)
     }
 
+    /// Gives a new platform the secret of an earlier one, so that it can decrypt that platform's backups. Fails if the
+    /// directory has another secret.
+    pub fn import_secret(path: &Path, file: &Path) -> Result<(), Failure> {
+        let secret = fs::read(file).map_err(io_error("read", file))?;
+        if !data_encoding::HEXLOWER.decode(secret.trim_ascii()).is_ok_and(|bytes| bytes.len() == SECRET_BYTES)
+        {
+            return Err(Failure::usage(format!("{} is not a platform secret", file.display())));
+        }
+        let target = Self::create(path)?.join("secret");
+        match files::if_exists(fs::read(&target)).map_err(io_error("read", &target))? {
+            None => {
+                files::write_durably(&target, &secret, files::MODE_SECRET).map_err(io_error("write", &target))
+            }
+            Some(existing) if existing.trim_ascii() == secret.trim_ascii() => Ok(()),
+            Some(_) => Err(Failure::usage(format!("the platform in {} has another secret", path.display()))
+                .hint("select an empty directory with --data DIR")),
+        }
+    }
+
     /// Opens the directory, initializing it if it is missing or empty. Rejects foreign files and other formats.
     pub(crate) fn create(path: &Path) -> Result<Self, Failure> {
         DirBuilder::new().recursive(true).mode(MODE_DIR).create(path).map_err(io_error("create", path))?;

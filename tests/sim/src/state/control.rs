@@ -78,6 +78,9 @@ fn record(rng: &mut ChaCha8Rng, unit: usize, options: &Options) -> Unit {
         port: None,
         failover: FailoverPolicy::default(),
         buffers_mb: BUFFERS_MB_DEFAULT,
+        version: None,
+        parameters: [].into(),
+        backup_repository: None,
     };
     let placement = |dc| {
         let host = HostId::new(dc_id(dc).as_str()).unwrap_or_else(|_| unreachable!("a name"));

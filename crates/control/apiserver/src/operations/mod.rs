@@ -10,6 +10,6 @@ pub(crate) use administration::built_in;
 pub(crate) use handlers::routes;
 pub use runner::ServerDriver;
 pub(crate) use runner::run;
-pub use submission::{Submitted, child_operation, require_person, submit};
+pub use submission::{Submitted, child_operation, controller_operation, require_person, submit};
 pub(crate) use workflow::action_for;
 pub use workflow::{Admission, Context, Execution, Workflow, Workflows};

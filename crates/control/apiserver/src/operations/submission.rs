@@ -117,10 +117,17 @@ pub(super) async fn approve(
 
 /// An operation that a running `parent` starts on behalf of its requester. The parent's authorization and approval cover it.
 pub fn child_operation(parent: &Operation, spec: OperationSpec, summary: &str) -> Operation {
+    admitted(spec.by(&parent.spec.requested_by), &format!("{summary}, as part of {}", parent.name()))
+}
+
+/// An operation that a controller starts.
+pub fn controller_operation(spec: OperationSpec, summary: &str) -> Operation {
+    admitted(spec.by("controller"), summary)
+}
+
+fn admitted(spec: OperationSpec, summary: &str) -> Operation {
     let (name, now) = (generate_name(&spec.kind, &spec.target.name), Timestamp::now());
-    let summary = format!("{summary}, as part of {}", parent.name());
-    let mut operation =
-        dujiang_workflow::request(&name, spec.by(&parent.spec.requested_by), &summary, None, now);
+    let mut operation = dujiang_workflow::request(&name, spec, summary, None, now);
     (operation.metadata.uid, operation.metadata.created_at) = (Uuid::new_v4().to_string(), Some(now));
     operation
 }

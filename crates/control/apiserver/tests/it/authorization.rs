@@ -80,7 +80,7 @@ async fn permissions_match_documentation() {
             }
             for (role, browser) in &users {
                 let of = async |kind: &str| {
-                    let path = path.replace("{kind}", kind).replace("{host}", "a");
+                    let path = path.replace("{kind}", kind).replace("{host}", "a").replace("{copy}", "x");
                     is_allowed(browser, &method, &path.replace("{name}", "x").replace("{id}", "x")).await
                 };
                 let actual = match (of("units").await, of("applications").await) {

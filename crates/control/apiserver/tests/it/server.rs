@@ -156,6 +156,7 @@ impl TestServer {
         let mut extensions = dujiang_failover::extensions(signing());
         dujiang_cloud::register(&mut extensions, ENGINE_IDENTITY.clone());
         dujiang_applications::register(&mut extensions);
+        dujiang_databases::register(&mut extensions);
         dujiang_billing::register(&mut extensions);
         (self.extend)(&mut extensions);
         let (ca, store_ca) = (self.ca.ca(), self.store_ca.ca());

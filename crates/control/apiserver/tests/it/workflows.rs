@@ -21,6 +21,17 @@ use crate::tenants::make_cloud;
 
 /// The workflows whose steps act on Incus, which `incus.rs` tests.
 const ENGINE_WORKFLOWS: [&str; 3] = ["restore-snapshot", "drain-member", "undrain-member"];
+/// These need real agents and databases. The whole-platform tests run them, but do not fail each step.
+const DATABASE_WORKFLOWS: [&str; 8] = [
+    "activate-copy",
+    "backup",
+    "cancel-session",
+    "delete-copy",
+    "fleet",
+    "restore",
+    "update-database",
+    "verify-backup",
+];
 const UNIT_KEY: &str = "units/unit-1";
 
 /// The server's driver, operated by the test, with a fleet that reports while a step waits.
@@ -166,8 +177,8 @@ async fn every_step_survives_failure_and_repetition() {
     assert!(
         workflows.len() >= 12 && workflows.iter().all(|workflow| workflow.schema["properties"].is_object())
     );
-    for WorkflowInfo { kind, .. } in workflows.into_iter().filter(|it| !ENGINE_WORKFLOWS.contains(&&*it.kind))
-    {
+    let excluded = [&ENGINE_WORKFLOWS[..], &DATABASE_WORKFLOWS].concat();
+    for WorkflowInfo { kind, .. } in workflows.into_iter().filter(|it| !excluded.contains(&&*it.kind)) {
         let (_, steps) = ServerDriver::new(server.app(), &kind).unwrap();
         let verify = async |case: Case, operation: Operation| {
             let succeeded = operation.status.state == OperationState::Succeeded;

@@ -46,6 +46,7 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         | Action::RoutingRead
         | Action::ResourcesRead
         | Action::ReadinessRead
+        | Action::DatabasesList
         | Action::EvidenceRead => !role.is_tenant_role(),
         Action::ReportsRead => !role.is_tenant_role() && role != Role::ApplicationTeam,
         Action::DatabasesRead => matches!(role, Role::Operator | Role::Auditor),
@@ -70,6 +71,7 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         Action::OperationsCreate
         | Action::UnitsAllowFailover
         | Action::UnitsRebuild
+        | Action::DatabasesMaintain
         | Action::DataCentersDrain
         | Action::HostsDrain
         | Action::AlertsSilence

@@ -13,6 +13,7 @@ pub fn registry() -> Registry {
     registry.register::<crate::platform::DataCenterSpec>();
     registry.register::<crate::host::HostSpec>();
     registry.register::<crate::platform::ApplicationSpec>();
+    registry.register::<crate::backup::BackupRepositorySpec>();
     registry.register::<crate::unit::UnitSpec>();
     registry.register::<crate::settings::ConfigSpec>();
     registry.register::<crate::settings::SecretSpec>();
@@ -94,6 +95,10 @@ mod tests {
             [{"slots": ["50-150"]}, "spec.slots[0]"],
             [{"slots": ["100-199", "199-200"]}, "spec.slots[1]"],
             [{"slots": []}, "spec.slots"],
+            [{"version": "18.4", "parameters": {"work_mem": "8MB"}}],
+            [{"version": "18"}, "spec.version"],
+            [{"parameters": {"fsync": "off"}}, "spec.parameters.fsync"],
+            [{"backup_repository": "tape"}, "spec.backup_repository"],
             [{"application": "shap"}, "spec.application: Application shap does not exist; did you mean `shop`?"],
             [{"replicas": ["a"]}, "spec.replicas"],
             [{"replicas": ["a", "x"]}, "spec.replicas: DataCenter x", "spec.replicas: shop does not run"],
@@ -109,6 +114,7 @@ mod tests {
             [{"slots": ["0-50", "51-120"]}],
             [{"home": "b"}, "spec.home"],
             [{"port": 5403}, "spec.port"],
+            [{"version": "18.6"}, "spec.version"],
             [{"application": "mail"}, "spec.application"],
             [{"slots": ["0-98"]}, "spec.slots"],
             [{"replicas": ["b", "c"]}, "spec.home", "spec.replicas"],

@@ -4,13 +4,16 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use jiff::Timestamp;
 
+use crate::backup::BackupRepositorySpec;
 use crate::host::HostSpec;
 use crate::platform::{ApplicationSpec, DataCenterSpec};
 use crate::unit::{
     BUFFERS_MB_MIN, Claim, Durability, FailureDomain, Phase, SyncSet, Unit, UnitSpec, UnitStatus,
 };
 use crate::validation::{join, suggestion};
-use crate::{AccessClass, DcId, Epoch, FieldErrors, Kind, Reference, ResourceSet, Scope, Slot, SlotRange};
+use crate::{
+    AccessClass, DcId, Epoch, FieldErrors, Kind, Reference, ResourceSet, Scope, Slot, SlotRange, parameters,
+};
 
 /// Each replica costs the primary a WAL sender and a base backup.
 const REPLICAS_MAX: usize = 8;
@@ -31,8 +34,13 @@ impl Kind for UnitSpec {
         ("Durability", "/spec/durability"),
         ("Slots", "/spec/slots"),
     ];
-    const RELATED: &'static [&'static str] =
-        &[DataCenterSpec::PLURAL, HostSpec::PLURAL, ApplicationSpec::PLURAL, Self::PLURAL];
+    const RELATED: &'static [&'static str] = &[
+        DataCenterSpec::PLURAL,
+        HostSpec::PLURAL,
+        ApplicationSpec::PLURAL,
+        BackupRepositorySpec::PLURAL,
+        Self::PLURAL,
+    ];
     const ACCESS: AccessClass = AccessClass::Platform;
 
     fn initial_status(&self, now: Timestamp) -> UnitStatus {
@@ -53,6 +61,8 @@ impl Kind for UnitSpec {
             since: now,
             conditions: Vec::new(),
             unverified: Vec::new(),
+            version: None,
+            activation: None,
         }
     }
 
@@ -62,6 +72,10 @@ impl Kind for UnitSpec {
         validate_slots(spec, &units, errors);
         validate_port(spec, &units, others, errors);
         errors.range("spec.buffers_mb", spec.buffers_mb, BUFFERS_MB_MIN.into()..=u16::MAX.into());
+        parameters::validate("spec.parameters", &spec.parameters, errors);
+        if let Some(version) = &spec.version {
+            errors.check("spec.version", parameters::major_version(version).map(drop));
+        }
         if let Some(old) = old {
             validate_update(old, spec, errors);
         }
@@ -72,15 +86,19 @@ impl Kind for UnitSpec {
             unit.spec.replicas.iter().map(|dc| Reference::to::<DataCenterSpec>("spec.replicas", dc));
         let hosts =
             unit.status.placement.values().map(|it| Reference::to::<HostSpec>("status.placement", &it.host));
+        let repository = unit.spec.backup_repository.iter();
         replicas
             .chain(hosts)
+            .chain(
+                repository.map(|name| Reference::to::<BackupRepositorySpec>("spec.backup_repository", name)),
+            )
             .chain([Reference::to::<ApplicationSpec>("spec.application", &unit.spec.application)])
             .collect()
     }
 
     fn check_deletion(unit: &Unit) -> Result<(), String> {
-        // Gateways forward nothing to an initializing unit, and no transition leads back to that phase.
-        if unit.status.phase == Phase::Initializing {
+        // Gateways forward nothing to an initializing unit, and only an activation leads back to that phase.
+        if unit.status.phase == Phase::Initializing && unit.status.activation.is_none() {
             return Ok(());
         }
         Err(format!(
@@ -178,6 +196,11 @@ fn validate_update(unit: &Unit, new: &UnitSpec, errors: &mut FieldErrors) {
             format!("cannot change to {} while the unit is in {home}; move it first", new.home),
         );
     }
+    errors.require(
+        old.version == new.version || (new.version.is_some() && new.version == unit.status.version),
+        "spec.version",
+        "cannot change; run `dujiang db upgrade` first",
+    );
     let port = old.port.map_or_else(|| "an allocated port".to_owned(), |port| port.to_string());
     errors.require(old.port == new.port, "spec.port", format!("cannot change from {port} after creation"));
     if !new.replicas.contains(home) {

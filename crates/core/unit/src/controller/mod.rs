@@ -3,12 +3,14 @@
 //! [`decide`] maps the committed record, the latest reports and the time to at most one transition. It is
 //! level-triggered and deterministic, so a transition that fails to commit is decided again.
 
+mod activation;
 mod change;
 mod failover;
 mod health;
 mod moves;
 mod promotion;
 mod restored;
+mod standby_restart;
 mod suspension;
 mod sync_set;
 mod unverified;
@@ -16,12 +18,14 @@ mod unverified;
 use dujiang_api::unit::Phase;
 
 pub use crate::view::{ControllerState, Observation, View};
+pub use activation::{activate, check_activation};
 pub use change::{Change, Decision, Effect};
 pub use failover::{automatic_target, check_force_promote, force, proven_candidate};
 pub use health::request_rebuild;
 pub(crate) use health::unfit_target;
 pub use moves::move_rejection;
 pub use restored::{UNKNOWN_EPOCH, mark_stale};
+pub use standby_restart::check_standby_restart;
 pub use suspension::{check_suspend_sync, suspend_sync};
 
 use crate::durability::set_replication_condition;

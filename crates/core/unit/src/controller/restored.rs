@@ -41,6 +41,8 @@ pub fn mark_stale(spec: &UnitSpec, status: &UnitStatus, reason: String, wall: Ti
         since: wall,
         conditions: status.conditions.clone(),
         unverified: status.unverified.clone(),
+        version: status.version.clone(),
+        activation: status.activation.clone(),
     }
 }
 

@@ -39,6 +39,9 @@ fn unit(epoch: u64, home: &str, phase: Phase) -> Unit {
         port: None,
         failover: FailoverPolicy::default(),
         buffers_mb: BUFFERS_MB_DEFAULT,
+        version: None,
+        parameters: [].into(),
+        backup_repository: None,
     };
     let status = UnitStatus {
         epoch: Epoch(epoch),

@@ -22,12 +22,9 @@ const RETRY_COPY_MAX: Duration = Duration::from_secs(30);
 impl ReplicaTask {
     /// The state machine's next step.
     pub(super) fn next_step(&self) -> agent::Step {
-        if self.is_released() {
-            let action = (!matches!(self.local.process, Process::Stopped { .. })).then_some(Action::StopNow);
-            return agent::Step {
-                action,
-                reason: "the unit has no replica on this host any more".to_owned(),
-            };
+        if let Some((stop, reason)) = self.exit() {
+            let action = (!matches!(self.local.process, Process::Stopped { .. })).then_some(stop);
+            return agent::Step { action, reason: reason.to_owned() };
         }
         let unit = self.unit();
         agent::next(&self.view(unit.as_deref()))

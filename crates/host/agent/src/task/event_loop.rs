@@ -5,9 +5,10 @@ use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use dujiang_api::HostId;
 use dujiang_api::report::{ReplicaReport, ReplicaState};
 use dujiang_api::unit::Phase;
-use dujiang_postgres::{Replica, Settings, test_promotion};
+use dujiang_postgres::{PostgresError, Replica, Settings, backup, test_promotion};
 use dujiang_service::clock::boottime_ms;
 use dujiang_unit::agent::{self, Process};
 use dujiang_unit::lease::HeldLease;
@@ -18,16 +19,57 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::state::{Joined, RETRY_MAX, ReplicaTask, RunningAction, TaskContext, cancel, save_flushed};
 use crate::actions::{self, ActionOutcome};
 use crate::handle::{Observation, ReplicaHandle};
+use crate::maintenance::Maintenance;
 
 /// Time for a fast shutdown when the data center stops.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
+/// How often the host is searched for a missing PostgreSQL version.
+const MISSING_RETRY: Duration = Duration::from_secs(10);
 
-/// Spawns the task. It ends when the host shuts down or the replica leaves it.
-pub(crate) fn spawn(settings: Settings, context: TaskContext) -> (Arc<ReplicaHandle>, JoinHandle<()>) {
+/// Spawns the task. It ends when the host shuts down, or the replica leaves it or must be opened anew. With a `missing`
+/// installation it only reports that error for a while.
+pub(crate) fn spawn(
+    settings: Settings,
+    missing: Option<PostgresError>,
+    context: TaskContext,
+) -> (Arc<ReplicaHandle>, JoinHandle<()>) {
     let (handle, granted) = ReplicaHandle::new(settings.clone(), context.timing);
     let handle = Arc::new(handle);
-    let task = tokio::spawn(open_and_run(settings, context, handle.clone(), granted));
+    let task = match missing {
+        None => tokio::spawn(open_and_run(settings, context, handle.clone(), granted)),
+        Some(error) => {
+            publish_failure(&handle, &context, &error);
+            tokio::spawn(sleep(MISSING_RETRY))
+        }
+    };
     (handle, task)
+}
+
+fn publish_failure(handle: &ReplicaHandle, context: &TaskContext, error: &PostgresError) {
+    let reason = error.chain();
+    tracing::error!(unit = %handle.unit, reason, "cannot open the replica");
+    handle.publish(Observation {
+        observed: true,
+        error: Some(reason.clone()),
+        reason,
+        ..Observation::default()
+    });
+    context.report_now.notify_one();
+}
+
+/// Opens the replica, after replacing its data if the unit has activated a copy since it last ran.
+async fn open(settings: &Settings, context: &TaskContext, host: &HostId) -> Result<Replica, PostgresError> {
+    let unit = {
+        let resources = context.resources.borrow();
+        resources.unit_on(&settings.unit, host).filter(|_| resources.synced).cloned()
+    };
+    if let Some(status) = unit.as_ref().map(|unit| &unit.status)
+        && let Some(activation) = &status.activation
+    {
+        let is_source = status.phase == Phase::Initializing && activation.dc == settings.dc;
+        backup::install_activated_copy(settings, activation, is_source).await?;
+    }
+    Replica::open(settings.clone()).await
 }
 
 async fn open_and_run(
@@ -41,26 +83,18 @@ async fn open_and_run(
         tracing::warn!(unit = %settings.unit, reason = error.chain(), "cannot remove a leftover test promotion");
     }
     let replica = loop {
-        match Replica::open(settings.clone()).await {
+        match open(&settings, &context, &handle.host).await {
             Ok(replica) => break Arc::new(replica),
-            Err(error) => {
-                let reason = error.chain();
-                tracing::error!(unit = %settings.unit, reason, "cannot open the replica");
-                handle.publish(Observation {
-                    observed: true,
-                    error: Some(reason.clone()),
-                    reason,
-                    ..Observation::default()
-                });
-                context.report_now.notify_one();
-            }
+            Err(error) => publish_failure(&handle, &context, &error),
         }
         tokio::select! {
             () = sleep(RETRY_MAX) => {}
             _ = context.stopping.wait_for(|stopping| *stopping) => return,
         }
     };
-    handle.set_replica(&replica);
+    let maintenance = Arc::new(Maintenance::new(replica.clone(), context.resources.clone()));
+    handle.set_replica(&replica, &maintenance);
+    let mut maintaining = Some(tokio::spawn(maintenance.clone().run()));
     let mut task = ReplicaTask::new(replica, context, handle, granted);
     if let Some(lease) = task.adopted_lease().await {
         task.lease = Some(lease);
@@ -76,6 +110,8 @@ async fn open_and_run(
         };
     }
     task.run().await;
+    cancel(&mut maintaining).await;
+    maintenance.close().await;
 }
 
 impl ReplicaTask {
@@ -122,7 +158,7 @@ impl ReplicaTask {
     /// A cancelled start leaves PostgreSQL running, so only an observation after the last action counts.
     fn is_finished(&self) -> bool {
         let is_current = self.running.is_none() && !self.stale;
-        self.is_released() && is_current && matches!(self.local.process, Process::Stopped { .. })
+        self.exit().is_some() && is_current && matches!(self.local.process, Process::Stopped { .. })
     }
 
     /// Publishes the observation, and triggers a report if it changed significantly. Skipped between an

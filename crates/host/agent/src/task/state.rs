@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use dujiang_api::report::ReplicaReport;
 use dujiang_api::rpo::ReplicaStats;
-use dujiang_api::unit::{SyncSet, Unit};
+use dujiang_api::unit::{Phase, SyncSet, Unit};
 use dujiang_api::{Epoch, Revision};
 use dujiang_postgres::{PostgresError, Replica, WalCompatibility};
 use dujiang_service::clock::boottime_ms;
@@ -182,16 +182,32 @@ impl ReplicaTask {
         }
     }
 
-    /// The unit, once the cache is synced. The cache file may be older than what the replica has acted on.
+    /// The unit, once the cache is synced and unless it has replaced the replica's data. The cache file may be older than what the replica has acted on.
     pub(super) fn unit(&self) -> Option<Arc<Unit>> {
         let resources = self.context.resources.borrow();
-        resources.unit_on(&self.handle.unit, &self.handle.host).filter(|_| resources.synced).cloned()
+        let is_current =
+            |unit: &&Arc<Unit>| resources.synced && !unit.status.supersedes(self.local.epoch_seen);
+        resources.unit_on(&self.handle.unit, &self.handle.host).filter(is_current).cloned()
     }
 
-    /// True if the unit is known to be deleted, or to have no replica on this host any more.
-    pub(super) fn is_released(&self) -> bool {
+    /// Why the task must end, and how it stops PostgreSQL first. If the unit still has a replica here, the agent starts
+    /// another task, which installs an activated copy and uses the current settings.
+    pub(super) fn exit(&self) -> Option<(Action, &'static str)> {
         let resources = self.context.resources.borrow();
-        resources.synced && resources.unit_on(&self.handle.unit, &self.handle.host).is_none()
+        let status = match resources.unit_on(&self.handle.unit, &self.handle.host) {
+            _ if !resources.synced => return None,
+            None => return Some((Action::StopNow, "the unit has no replica on this host any more")),
+            Some(unit) => &unit.status,
+        };
+        if status.supersedes(self.local.epoch_seen) {
+            return Some((Action::StopNow, "a copy replaces the unit's database"));
+        }
+        let is_standby =
+            status.phase == Phase::Serving && status.home != self.handle.dc && !self.is_primary();
+        self.handle
+            .maintenance()?
+            .is_restart_due(is_standby)
+            .then_some((Action::Seal, "restarting with new settings"))
     }
 
     pub(super) fn view<'a>(&'a self, unit: Option<&'a Unit>) -> AgentView<'a> {

@@ -68,6 +68,7 @@ pub(crate) fn settings(dir: &Path, name: &str) -> Settings {
         guard: guard_program(),
         env: BTreeMap::new(),
         tuning: Tuning { shared_buffers_mb: 16, wal_keep_mb: 32, slot_keep_mb: 64 },
+        parameters: BTreeMap::new(),
     }
 }
 

@@ -105,6 +105,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         engine_identity.map_err(|e| Failure::because("cannot load the engine certificate", &e))?,
     );
     dujiang_applications::register(&mut extensions);
+    dujiang_databases::register(&mut extensions);
     dujiang_billing::register(&mut extensions);
     context.block_on(async {
         dujiang_apiserver::serve(options, extensions)

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use dujiang_api::HostId;
+use dujiang_devcluster::data_dir::DataDir;
 use dujiang_devcluster::{Failure, install};
 use serde_json::json;
 
@@ -26,12 +27,18 @@ pub struct Args {
     /// The manifest's control host that this machine is
     #[arg(long)]
     host: HostId,
+    /// The file `secret` of an earlier platform, whose backups this one can then restore
+    #[arg(long, value_name = "FILE")]
+    secret: Option<PathBuf>,
     #[command(flatten)]
     options: InstallOptions,
 }
 
 /// Runs the command.
-pub fn run(Args { file, host, options }: &Args, context: &Context) -> Result<(), Failure> {
+pub fn run(Args { file, host, secret, options }: &Args, context: &Context) -> Result<(), Failure> {
+    if let Some(file) = secret {
+        DataDir::import_secret(context.data(), file)?;
+    }
     let progress = Progress::new();
     let (manifest, first_user) =
         context.block_on(install::init(file, host, context.data(), options.service(), &progress))?;

@@ -8,6 +8,7 @@ use std::io::Read as _;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::config::AccessSpec;
 use dujiang_api::host::HostSpec;
 use dujiang_api::ids::check_name;
@@ -73,6 +74,8 @@ fn load(root: &Value, source: &str, checks: Checks) -> Result<Manifest, Vec<Fiel
     let unit_defaults = json!({"failover": file.production.then_some(FailoverPolicy::Strict)});
 
     let mut loader = Loader::default();
+    // Units refer to backup repositories, and the other resources to units.
+    let repositories = loader.resources(&file.resources, true);
     let mut manifest = Manifest {
         platform: file.platform.clone(),
         control,
@@ -95,7 +98,7 @@ fn load(root: &Value, source: &str, checks: Checks) -> Result<Manifest, Vec<Fiel
         },
         applications: loader.list("applications", &file.applications, &Value::Null),
         units: loader.list("units", &file.units, &unit_defaults),
-        resources: loader.resources(&file.resources),
+        resources: [repositories, loader.resources(&file.resources, false)].concat(),
         documents: loader.documents,
         launchers: loader.launchers,
         witness: file.witness.clone(),
@@ -161,10 +164,15 @@ impl Loader {
         specs
     }
 
-    fn resources(&mut self, entries: &[Entry]) -> Vec<Document> {
+    /// Admits either the backup repositories or all other entries.
+    fn resources(&mut self, entries: &[Entry], repositories: bool) -> Vec<Document> {
         let (registry, built_in) = (kinds::registry(), dujiang_api::kinds::registry());
-        let allowed =
-            registry.iter().filter(|kind| kind.info.writable && built_in.get(&kind.info.plural).is_none());
+        let allowed = registry.iter().filter(|DynKind { info, .. }| {
+            info.kind == BackupRepositorySpec::KIND || (info.writable && built_in.get(&info.plural).is_none())
+        });
+        let is_selected = |(_, entry): &(usize, &Entry)| {
+            entry.get("kind").is_some_and(|kind| kind == BackupRepositorySpec::KIND) == repositories
+        };
         let load = |(index, entry): (usize, &Entry)| {
             let (path, mut entry) = (format!("resources[{index}]"), entry.clone());
             let word = entry.remove("kind").unwrap_or_default();
@@ -175,7 +183,7 @@ impl Loader {
             };
             self.entry(kind, &path, &entry, &Value::Null)
         };
-        entries.iter().enumerate().filter_map(load).collect()
+        entries.iter().enumerate().filter(is_selected).filter_map(load).collect()
     }
 
     /// Admits one entry. Returns `None` if it is a duplicate or cannot be decoded.

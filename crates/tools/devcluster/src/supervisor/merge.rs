@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 
 use dujiang_api::Kind;
+use dujiang_api::backup::{BackupRepositorySpec, DEFAULT_REPOSITORY};
 use dujiang_api::host::HostSpec;
 use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
 use dujiang_api::status::Status;
@@ -18,12 +19,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::batch::validate_batch;
-use crate::data_dir::{ACCESS_FILE, DataDir, MANIFEST_FILE, OIDC_FILE};
+use crate::data_dir::{ACCESS_FILE, DataDir, MANIFEST_FILE, OIDC_FILE, is_installed_host};
 use crate::evidence_key;
 use crate::failure::Failure;
 use crate::manifest::Manifest;
 
 const LAST_APPLIED_FILE: &str = "last-applied.json";
+/// The default backup repository, unless the manifest defines one.
+const BACKUPS_DIR: &str = "backups";
 
 /// The base of the merge.
 #[derive(Debug, Default, Serialize, Deserialize)]
@@ -47,8 +50,14 @@ pub(crate) async fn apply(
     let registry = dujiang_iaas::kinds::registry();
     let others: Vec<_> =
         manifest.resources.iter().filter_map(|it| Some((&registry.find(&it.kind)?.info, it))).collect();
-    let plurals =
-        [DataCenterSpec::PLURAL, HostSpec::PLURAL, ApplicationSpec::PLURAL, UnitSpec::PLURAL].into_iter();
+    let plurals = [
+        DataCenterSpec::PLURAL,
+        HostSpec::PLURAL,
+        ApplicationSpec::PLURAL,
+        UnitSpec::PLURAL,
+        BackupRepositorySpec::PLURAL,
+    ]
+    .into_iter();
     for plural in plurals.chain(others.iter().map(|(kind, _)| kind.plural.as_str())).collect::<BTreeSet<_>>()
     {
         for mut item in client.dynamic(plural).list(None).await? {
@@ -72,6 +81,19 @@ pub(crate) async fn apply(
     // Each kind refers to the kinds before it.
     let data_centers = plan.add(&manifest.data_centers)?;
     plan.add(&manifest.hosts())?;
+    let (repositories, others): (Vec<_>, Vec<_>) =
+        others.into_iter().partition(|(kind, _)| kind.kind == BackupRepositorySpec::KIND);
+    let mut repositories: BTreeMap<_, _> =
+        repositories.into_iter().map(|(_, it)| (it.name(), it.spec.clone())).collect();
+    // Installed hosts share no directory.
+    if !repositories.contains_key(DEFAULT_REPOSITORY) && !is_installed_host(data.path()) {
+        let path = data.join(BACKUPS_DIR);
+        std::fs::create_dir_all(&path).map_err(Failure::file("create", &path))?;
+        repositories.insert(DEFAULT_REPOSITORY, json!({"path": path}));
+    }
+    for (name, spec) in repositories {
+        plan.add_one(BackupRepositorySpec::KIND, BackupRepositorySpec::PLURAL, name.to_owned(), &spec);
+    }
     let effective = Manifest {
         data_centers,
         applications: plan.add(&manifest.applications)?,

@@ -52,14 +52,21 @@ async fn guide_works_and_tokens_survive_control_outage() {
     }
     cluster.dujiang(&["report", "bank", "trial-balance"]).await.unwrap();
 
+    // The agent has one lease to restart in, so the processes are found beforehand and the instance is killed afterwards.
+    let [agent, instance] = [Kind::Agent, Kind::Application]
+        .map(|kind| cluster.processes(&kind, Some(&dc(0))).unwrap().remove(0));
     for control in cluster.processes(&Kind::Control, None).unwrap() {
         control.signal(Signal::SIGSTOP).unwrap();
     }
+    agent.kill().unwrap();
     // The restarted agent has to rebuild this file from its caches before an instance can start.
-    std::fs::remove_file(cluster.data().join("dc/chengdu-1/units.json")).unwrap();
-    for kind in [Kind::Agent, Kind::Application] {
-        cluster.processes(&kind, Some(&dc(0))).unwrap()[0].kill().unwrap();
+    let (units, deadline) = (cluster.data().join("dc/chengdu-1/units.json"), Instant::now() + TIMEOUT);
+    std::fs::remove_file(&units).unwrap();
+    while !units.exists() {
+        assert!(Instant::now() < deadline, "the units file was not rebuilt");
+        tokio::time::sleep(Duration::from_millis(100)).await;
     }
+    instance.kill().unwrap();
     let credentials = cluster.environment().unwrap().credentials;
     let openapi = credentials.http_client().unwrap().build().unwrap().get(format!("{gateway}/openapi.json"));
     let deadline = Instant::now() + TIMEOUT;

@@ -2,6 +2,7 @@
 
 mod alerts;
 mod authentication;
+mod backups;
 mod console;
 mod control_outage;
 mod dns;
@@ -26,3 +27,4 @@ mod slow_clients;
 mod store;
 mod support;
 mod up;
+mod upgrades;

@@ -1,12 +1,15 @@
 //! Constants, constructors and assertions that the scenarios share.
 
-use std::time::Duration;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 use dujiang_api::{DcId, UnitId};
+use dujiang_bank_tools::load::Load;
+use dujiang_bank_tools::request::Request;
 use dujiang_bank_tools::verify::Report;
 use dujiang_bank_tools::verify::UnitSource;
 use dujiang_drill::Scenario;
-use dujiang_e2e::cluster::{Cluster, DATA_CENTERS};
+use dujiang_e2e::cluster::{Cluster, DATA_CENTERS, TIMEOUT};
 
 /// Keeps every unit busy without saturating two slow CPUs in a debug build.
 pub(super) const RATE: u32 = 20;
@@ -62,4 +65,30 @@ pub(super) fn set_region_power(cluster: &Cluster, on: bool) {
 /// A superuser session on a replica of unit-1.
 pub(super) async fn superuser(cluster: &Cluster, number: usize) -> tokio_postgres::Client {
     UnitSource::all(&cluster.environment().unwrap())[0].servers[number].connect().await.unwrap()
+}
+
+/// Runs a command whose arguments contain no spaces, and parses its JSON output.
+pub(super) async fn json_of(cluster: &Cluster, command: &str) -> serde_json::Value {
+    let args: Vec<_> = command.split(' ').chain(["-o", "json"]).collect();
+    serde_json::from_str(&cluster.dujiang(&args).await.unwrap()).unwrap()
+}
+
+/// Runs such a command, which must fail, and returns its output.
+pub(super) async fn failure(cluster: &Cluster, command: &str) -> String {
+    cluster.dujiang(&command.split(' ').collect::<Vec<_>>()).await.unwrap_err().to_string()
+}
+
+/// The directory with the programs of a package that `scripts/install-deps databases` installs.
+pub(super) fn tool(name: &str) -> PathBuf {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../../target/tools/{name}/bin"));
+    path.canonicalize().unwrap_or_else(|_| panic!("{name} is missing; run scripts/install-deps databases"))
+}
+
+/// Waits until a load has this many acknowledged payments.
+pub(super) async fn until_acknowledged(load: &Load<Request>, count: u64) {
+    let deadline = Instant::now() + TIMEOUT;
+    while load.progress().acknowledged < count {
+        assert!(Instant::now() < deadline, "payments stalled: {:?}", load.progress());
+        tokio::time::sleep(Duration::from_millis(50)).await;
+    }
 }

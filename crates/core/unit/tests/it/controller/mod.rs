@@ -5,6 +5,7 @@ mod elections;
 mod flapping;
 mod forced;
 mod health;
+mod maintenance;
 mod moves;
 mod placement;
 mod readiness;
@@ -59,6 +60,9 @@ fn unit(epoch: u64, home: &str, phase: Phase, claims: Vec<Claim>) -> Unit {
         port: None,
         failover: FailoverPolicy::default(),
         buffers_mb: BUFFERS_MB_DEFAULT,
+        version: None,
+        parameters: [].into(),
+        backup_repository: None,
     };
     let placement = [("a", "west"), ("b", "west"), ("c", "south")].map(|(name, region)| {
         let (host, region) = (format!("{name}-host").parse().unwrap(), region.parse().unwrap());

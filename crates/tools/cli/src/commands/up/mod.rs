@@ -8,7 +8,7 @@ use std::path::PathBuf;
 use std::process::{Command, Stdio};
 use std::time::Instant;
 
-use dujiang_devcluster::data_dir::{MANIFEST_FILE, SUPERVISOR_LOG};
+use dujiang_devcluster::data_dir::{DataDir, MANIFEST_FILE, SUPERVISOR_LOG};
 use dujiang_devcluster::manifest::Manifest;
 use dujiang_devcluster::supervisor::{Options, Reporter as _, STOPPING, Supervisor, first_user, readiness};
 use dujiang_devcluster::{Failure, RunState, VERSION};
@@ -47,6 +47,9 @@ pub struct Args {
     /// Deploy this project once the platform serves, and apply the other YAML files in its directory
     #[arg(long, value_name = "DIR")]
     deploy: Vec<PathBuf>,
+    /// The file `secret` of an earlier platform, whose backups this one can then restore
+    #[arg(long, value_name = "FILE")]
+    secret: Option<PathBuf>,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
@@ -57,6 +60,9 @@ pub struct Args {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    if let Some(file) = &args.secret {
+        DataDir::import_secret(context.data(), file)?;
+    }
     let options = Options { manifest: args.manifest.clone(), data: context.data().to_owned(), ha: args.ha };
     if args.supervise {
         // Leave the terminal's session. This fails only for a process group leader, which a new child is not.

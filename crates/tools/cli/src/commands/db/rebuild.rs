@@ -1,4 +1,4 @@
-//! `dujiang db`: maintenance of a unit's databases.
+//! `dujiang db rebuild`: replaces a standby by a copy of the primary.
 
 use std::time::Duration;
 
@@ -18,19 +18,6 @@ use crate::progress::Progress;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// Maintain a unit's databases
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:\n  dujiang db rebuild unit-1 --dc guiyang-1")]
-pub struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
-#[derive(Debug, clap::Subcommand)]
-enum Command {
-    Rebuild(RebuildArgs),
-}
-
 /// Replace a standby by a copy of the primary
 ///
 /// The old files are set aside until the standby's next rebuild. Rejected with exit code 3 for the primary, for a replica
@@ -39,7 +26,7 @@ enum Command {
 #[command(after_help = "Examples:
   dujiang db rebuild unit-1 --dc guiyang-1
   dujiang db rebuild unit-1 --dc guiyang-1 --no-wait -o json")]
-struct RebuildArgs {
+pub(super) struct Args {
     /// The unit
     unit: UnitId,
     /// The standby's data center
@@ -56,9 +43,8 @@ struct RebuildArgs {
     output: Format,
 }
 
-/// Runs the command.
-pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let Command::Rebuild(RebuildArgs { unit, dc, no_wait, timeout, output }) = &args.command;
+pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    let Args { unit, dc, no_wait, timeout, output } = args;
     let client = context.client()?;
     let (state, quarantine) = context.block_on(async {
         let (_, request) =

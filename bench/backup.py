@@ -1,0 +1,102 @@
+"""Measures what WAL archiving costs at peak load, and a restore against bare pgBackRest. Needs root.
+
+One unit with 100,000 accounts and a synchronous standby runs in two data centers.
+"""
+
+import json
+import os
+import pathlib
+import shutil
+import subprocess
+import sys
+import time
+
+from dujiang import READY_S
+from ledger.run import Bank
+
+ACCOUNTS, CONNECTIONS, ROUND_S = 100_000, 256, 8
+UNIT = "unit-1"
+PG_BIN = max(pathlib.Path("/usr/lib/postgresql").glob("*/bin"))
+
+
+def measure(runs):
+    """Transfers per second with and without archiving, and the seconds of each restore."""
+    rates, seconds = {"with": [], "without": []}, {"ours": [], "peer": []}
+    with Bank() as bank:
+        stop_archiving(bank)
+        bank.seed(ACCOUNTS)
+        for run in range(runs):
+            for side in sorted(rates, reverse=run % 2 == 1):
+                if side == "with":
+                    start_archiving(bank, f"round-{run}")
+                rates[side].append(bank.load("transfers", CONNECTIONS, ROUND_S)[0]["per_second"])
+                if side == "with":
+                    stop_archiving(bank)
+            print(f"  archiving, run {run + 1} of {runs}:", {side: round(it[-1]) for side, it in rates.items()}, file=sys.stderr)
+        repository = start_archiving(bank, "restores")
+        backup = json.loads(bank.run("db", "backup", UNIT, "--full", "-o", "json"))["status"]["result"]
+        bank.load("transfers", CONNECTIONS, ROUND_S)
+        bank.run("db", "verify", UNIT)
+        for _ in range(runs):
+            seconds["ours"].append(timed(lambda: bank.run("db", "restore", UNIT, "--name", "measured")))
+            bank.run("db", "delete-copy", UNIT, "measured")
+            seconds["peer"].append(bare_restore(bank, repository))
+    return {"transfers_per_second": rates, "restore_seconds": seconds, "database_bytes": backup["bytes"]}
+
+
+def timed(action):
+    started_at = time.monotonic()
+    action()
+    return time.monotonic() - started_at
+
+
+def backup_status(bank):
+    view = json.loads(bank.run("db", "list", "-o", "json"))[UNIT]
+    return view["replicas"][view["home"]]["backups"]
+
+
+def start_archiving(bank, name):
+    """Uses an empty repository. Its first scheduled backup comes only after a round has ended."""
+    path, document = bank.data.with_name(name), bank.data.with_name("repository.json")
+    path.mkdir()
+    document.write_text(json.dumps({"kind": "BackupRepository", "metadata": {"name": "default"}, "spec": {"path": str(path)}}))
+    bank.run("apply", "-f", str(document))
+    deadline = time.monotonic() + READY_S
+    while not (backup_status(bank) or {}).get("series"):
+        if time.monotonic() > deadline:
+            raise TimeoutError(f"archiving did not start: {backup_status(bank)}")
+        time.sleep(0.2)
+    return path
+
+
+def stop_archiving(bank):
+    bank.run("delete", "backuprepository", "default")
+
+
+def bare_restore(bank, repository):
+    """Seconds until a server that pgBackRest has restored accepts writes."""
+    directory = bank.data.with_name("bare")
+    directory.mkdir(0o700)
+    shutil.chown(directory, "postgres")
+    passphrase = json.loads((bank.data / "dc/chengdu-1/keyring.json").read_text())["passwords"][UNIT]["dujiang_backup"]
+    options = {"STANZA": backup_status(bank)["series"]["name"], "PG1_PATH": directory / "data", "REPO1_PATH": repository / UNIT,
+               "REPO1_CIPHER_TYPE": "aes-256-cbc", "REPO1_CIPHER_PASS": passphrase, "LOG_LEVEL_FILE": "off", "SPOOL_PATH": directory}
+    environment = {"PATH": os.environ["PATH"], **{f"PGBACKREST_{name}": str(value) for name, value in options.items()}}
+
+    def run(*command):
+        subprocess.run(command, user="postgres", env=environment, cwd=directory, check=True, stdout=subprocess.DEVNULL)
+
+    def restore():
+        run("pgbackrest", "--no-config", "restore")
+        settings = f"-c listen_addresses= -c unix_socket_directories={directory} -c hot_standby=off -c shared_buffers=512MB"
+        run(PG_BIN / "pg_ctl", "start", "-D", "data", "-l", "log", "-o", settings)
+        deadline = time.monotonic() + READY_S
+        while "ready to accept connections" not in (directory / "log").read_text():
+            if time.monotonic() > deadline:
+                raise TimeoutError((directory / "log").read_text())
+            time.sleep(0.05)
+
+    elapsed = timed(restore)
+    run(PG_BIN / "pg_ctl", "stop", "-D", "data")
+    shutil.rmtree(directory)
+    return elapsed

@@ -1,0 +1,83 @@
+<!-- A unit's recovery timeline, backups and copies, with the operations on them. -->
+<script lang="ts">
+  import type { DatabaseView } from '../../api/generated';
+  import { get } from '../../api/http';
+  import { Query } from '../../api/request.svelte';
+  import { OperationStarter } from '../../api/resources';
+  import { t } from '../../i18n/index.svelte';
+  import { backupStatus } from '../../model/backup';
+  import { formatBytes, formatTime } from '../../model/format';
+  import { pathTo } from '../../model/routes';
+  import { navigate } from '../../router.svelte';
+  import ActionButton from '../ui/ActionButton.svelte';
+  import ErrorMessage from '../ui/ErrorMessage.svelte';
+  import FormDialog from '../ui/FormDialog.svelte';
+  import Section from '../ui/Section.svelte';
+  import StatusLabel from '../ui/StatusLabel.svelte';
+  import Table from '../ui/Table.svelte';
+  import RecoveryTimeline from './RecoveryTimeline.svelte';
+  import RestoreDialog from './RestoreDialog.svelte';
+
+  let { unit }: { unit: string } = $props();
+
+  const POLL_MS = 10_000;
+  const starter = new OperationStarter();
+  const databases = new Query<Record<string, DatabaseView>>();
+  $effect(() => databases.poll(POLL_MS, () => get('/v1/databases')));
+
+  const text = $derived(t().backups);
+  const view = $derived(databases.value?.[unit]);
+  const status = $derived(view && backupStatus(view));
+  const copies = $derived(Object.entries(view?.replicas ?? {}).flatMap(([dc, report]) => report.copies.map((copy) => ({ dc, ...copy }))));
+
+  const start = async (type: string, params: object) => navigate(pathTo('operations', (await starter.start(type, { database: unit, ...params })).metadata.name));
+</script>
+
+{#snippet action(type: 'backup' | 'verify-backup' | 'activate-copy' | 'delete-copy', params: object)}
+  <ActionButton label={t().workflows[type]} permission="databases.maintain">
+    {#snippet dialog(onclose)}
+      <FormDialog title={t().workflows[type]} effects={t().effects[type]} onsubmit={() => start(type, params)} {onclose} />
+    {/snippet}
+  </ActionButton>
+{/snippet}
+
+<Section title={text.title}>
+  {#snippet aside()}
+    <div class="toolbar">
+      {@render action('backup', {})}
+      {@render action('verify-backup', {})}
+      <ActionButton label={t().workflows.restore} permission="databases.maintain">
+        {#snippet dialog(onclose)}<RestoreDialog {unit} {onclose} />{/snippet}
+      </ActionButton>
+    </div>
+  {/snippet}
+  <ErrorMessage problem={databases.problem} />
+  {#if status}
+    {#if status.error}<p lang="en"><StatusLabel tone="critical">{status.error}</StatusLabel></p>{/if}
+    <RecoveryTimeline {status} />
+    <Table label={text.title} columns={[text.label, t().fields.type, text.finished, { numeric: text.size }, { numeric: text.stored }, text.verified]} items={[...(status.series?.backups ?? [])].reverse()}>
+      {#snippet row(backup)}
+        <td>{backup.label}</td>
+        <td>{text.types[backup.type]}</td>
+        <td>{formatTime(backup.finished_at)}</td>
+        <td class="number">{formatBytes(backup.bytes)}</td>
+        <td class="number">{formatBytes(backup.stored_bytes)}</td>
+        <td>{backup.verified_at ? formatTime(backup.verified_at) : '–'}</td>
+      {/snippet}
+    </Table>
+  {:else if view}
+    <StatusLabel tone={view.repository ? 'warning' : 'critical'}>{view.repository ? text.unknown : text.noRepository}</StatusLabel>
+  {/if}
+</Section>
+{#if copies.length > 0}
+  <Section title={text.copies}>
+    <Table label={text.copies} columns={[text.copy, t().fields.dc, text.asOf, text.actions]} items={copies}>
+      {#snippet row({ name, dc, recovered_until })}
+        <td>{name}</td>
+        <td>{dc}</td>
+        <td>{recovered_until ? formatTime(recovered_until) : text.unknown}</td>
+        <td>{#if recovered_until}{@render action('activate-copy', { copy: name, dc, as_of: recovered_until })}{/if} {@render action('delete-copy', { copy: name })}</td>
+      {/snippet}
+    </Table>
+  </Section>
+{/if}

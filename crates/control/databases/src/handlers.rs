@@ -1,0 +1,70 @@
+//! Read access to the databases: the fleet, backups, sessions and copies.
+
+use std::collections::BTreeMap;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use dujiang_access::Action;
+use dujiang_api::UnitId;
+use dujiang_api::unit::UnitSpec;
+use dujiang_apiserver::body;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::router::Routes;
+use dujiang_apiserver::state::App;
+use dujiang_database::command::{Command, CopyEndpoint, OpenCopyRequest};
+use dujiang_database::report::{DatabaseSession, DatabaseView};
+use dujiang_database::series::Series;
+use utoipa_axum::routes;
+
+use crate::agents;
+
+pub(crate) fn routes(routes: &mut Routes) {
+    routes.add(Action::DatabasesList, routes!(list_databases));
+    routes.add(Action::DatabasesList, routes!(list_backups));
+    routes.add(Action::DatabasesRead, routes!(list_database_sessions));
+    routes.add(Action::DatabasesRead, routes!(open_copy));
+}
+
+/// Lists every unit's database with its version, size, pending restarts, backups and copies.
+#[utoipa::path(get, path = "/v1/databases", tag = "databases",
+    responses((status = 200, body = BTreeMap<String, DatabaseView>)))]
+async fn list_databases(State(app): State<App>) -> ApiResult<Json<BTreeMap<UnitId, DatabaseView>>> {
+    let units: Vec<_> = app.cache().units.values().cloned().collect();
+    agents::views(&app, &units).await.map(Json)
+}
+
+/// Reads the unit's backups from its repository, including those of earlier databases.
+#[utoipa::path(get, path = "/v1/units/{name}/backups", tag = "databases", params(("name" = String, Path,)),
+    responses((status = 200, body = Vec<Series>)))]
+async fn list_backups(State(app): State<App>, Path(name): Path<String>) -> ApiResult<Json<Vec<Series>>> {
+    let unit = app.require::<UnitSpec>(&name).await?;
+    let dc = agents::worker(&unit, &agents::view(&app, &unit).await?)?;
+    agents::call(&app, &unit, &dc, Command::ListSeries).await.map(Json)
+}
+
+/// Lists the client sessions on the unit's primary, with their statements and the sessions that block them.
+#[utoipa::path(get, path = "/v1/units/{name}/sessions", tag = "databases", params(("name" = String, Path,)),
+    responses((status = 200, body = Vec<DatabaseSession>)))]
+async fn list_database_sessions(
+    State(app): State<App>,
+    Path(name): Path<String>,
+) -> ApiResult<Json<Vec<DatabaseSession>>> {
+    let unit = app.require::<UnitSpec>(&name).await?;
+    agents::call(&app, &unit, &unit.status.home, Command::ListSessions).await.map(Json)
+}
+
+/// Starts the server of a copy, for use with read-only database credentials.
+#[utoipa::path(post, path = "/v1/units/{name}/copies/{copy}/open", tag = "databases",
+    params(("name" = String, Path,), ("copy" = String, Path,)), request_body = OpenCopyRequest,
+    responses((status = 200, body = CopyEndpoint)))]
+async fn open_copy(
+    State(app): State<App>,
+    Path((name, copy)): Path<(String, String)>,
+    body::Json(OpenCopyRequest { dc }): body::Json<OpenCopyRequest>,
+) -> ApiResult<Json<CopyEndpoint>> {
+    let unit = app.require::<UnitSpec>(&name).await?;
+    let view = agents::view(&app, &unit).await?;
+    let dc = dc.as_ref().or_else(|| Some(view.find_copy(&copy)?.0));
+    let dc = dc.ok_or_else(|| ApiError::not_found("Copy", &copy))?;
+    agents::call(&app, &unit, dc, Command::OpenCopy { copy }).await.map(Json)
+}

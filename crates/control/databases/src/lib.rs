@@ -1,0 +1,19 @@
+//! The database service of the control plane: backups, restores, parameter changes and minor upgrades, for one unit or a
+//! fleet.
+//!
+//! Agents do the work as jobs, which the workflows poll. Scheduled backups and WAL archiving do not depend on this service.
+
+mod agents;
+mod discard;
+mod handlers;
+mod scheduler;
+mod workflows;
+
+use dujiang_apiserver::Extensions;
+
+/// Adds the service to an API server.
+pub fn register(extensions: &mut Extensions) {
+    handlers::routes(&mut extensions.routes);
+    workflows::register(&mut extensions.workflows);
+    extensions.controller("test restore scheduler", scheduler::run);
+}

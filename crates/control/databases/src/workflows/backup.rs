@@ -1,0 +1,70 @@
+//! The `backup` workflow: backs up a unit's primary outside its schedule.
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::operation::Operation;
+use dujiang_api::unit::Phase;
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_database::command::Command;
+use dujiang_database::operation::BackupDatabase;
+use dujiang_database::series::Backup;
+use dujiang_workflow::{Progress, Step};
+use jiff::Timestamp;
+use serde_json::json;
+
+use super::steps::{COPY_TIMEOUT_S, require_repository, run_job, wait};
+use crate::agents::rejected;
+
+pub(super) struct BackupWorkflow;
+
+#[async_trait]
+impl Workflow for BackupWorkflow {
+    type Params = BackupDatabase;
+    type Step = ();
+
+    const STEPS: &'static [Step<()>] = &[Step::new((), "backup").timeout_s(COPY_TIMEOUT_S)];
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
+
+    async fn admit(ctx: &mut Context, _: &Caller, params: &BackupDatabase) -> ApiResult<Admission> {
+        require_repository(&ctx.app, &params.database).await?;
+        Ok(Admission::new(format!("back up {}", params.database)))
+    }
+
+    /// After a move or failover, the job starts over on the new primary.
+    async fn run(
+        ctx: &mut Context,
+        params: &BackupDatabase,
+        (): (),
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let unit = require_repository(&ctx.app, &params.database).await?;
+        if unit.status.phase != Phase::Serving {
+            return Ok(wait(operation, format!("{} is not serving", params.database)).await);
+        }
+        let command = Command::Backup { full: params.full };
+        let backup: Backup = match run_job(&ctx.app, operation, (&unit, &unit.status.home), command).await {
+            Ok(Some(backup)) => backup,
+            Err(error)
+                if ctx
+                    .app
+                    .cache()
+                    .units
+                    .get(&params.database)
+                    .is_none_or(|it| it.metadata.revision <= unit.metadata.revision) =>
+            {
+                return Err(error);
+            }
+            _ => return Ok(Progress::Waiting),
+        };
+        if backup.has_checksum_errors {
+            return Err(rejected(format!("backup {} contains damaged pages", backup.label)));
+        }
+        let reason = format!("backup {} and its WAL are in the repository", backup.label);
+        operation.status.log("completed", reason, Timestamp::now());
+        operation.status.result = Some(json!(backup));
+        Ok(Progress::Done)
+    }
+}

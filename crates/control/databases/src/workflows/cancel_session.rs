@@ -1,0 +1,52 @@
+//! The `cancel-session` workflow: cancels a statement or terminates a session on a unit's primary.
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::operation::Operation;
+use dujiang_api::unit::UnitSpec;
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_database::command::Command;
+use dujiang_database::operation::CancelSession;
+use dujiang_workflow::{Progress, Step};
+use jiff::Timestamp;
+
+use crate::agents;
+
+pub(super) struct CancelSessionWorkflow;
+
+#[async_trait]
+impl Workflow for CancelSessionWorkflow {
+    type Params = CancelSession;
+    type Step = ();
+
+    const STEPS: &'static [Step<()>] = &[Step::new((), "signal").timeout_s(10)];
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
+    const EVIDENCE: bool = false;
+
+    async fn admit(ctx: &mut Context, _: &Caller, params: &CancelSession) -> ApiResult<Admission> {
+        let CancelSession { database, pid, terminate } = params;
+        ctx.app.require::<UnitSpec>(database.as_str()).await?;
+        let action = if *terminate { "terminate" } else { "cancel the statement of" };
+        Ok(Admission::new(format!("{action} session {pid} of {database}")))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &CancelSession,
+        (): (),
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let (unit, pid) = (ctx.app.require::<UnitSpec>(params.database.as_str()).await?, params.pid);
+        let command = Command::CancelSession { pid, terminate: params.terminate };
+        agents::call::<()>(&ctx.app, &unit, &unit.status.home, command).await?;
+        operation.status.log(
+            "signalled",
+            format!("session {pid} in {} was signalled", unit.status.home),
+            Timestamp::now(),
+        );
+        Ok(Progress::Done)
+    }
+}

@@ -1,0 +1,64 @@
+//! The `delete-copy` workflow.
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::operation::{Operation, Params as _};
+use dujiang_api::unit::UnitSpec;
+use dujiang_api::validation::join;
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::ApiError;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_database::operation::{ActivateCopy, DeleteCopy};
+use dujiang_database::report::REPLACED_COPY_PREFIX;
+use dujiang_workflow::{Progress, Step};
+use jiff::Timestamp;
+
+use super::steps::{APPROVAL_TTL, check_exclusive, delete_everywhere};
+use crate::agents::{self, rejected};
+
+pub(super) struct DeleteCopyWorkflow;
+
+#[async_trait]
+impl Workflow for DeleteCopyWorkflow {
+    type Params = DeleteCopy;
+    type Step = ();
+
+    const STEPS: &'static [Step<()>] = &[Step::new((), "delete").timeout_s(3600)];
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
+    const EVIDENCE: bool = false;
+
+    async fn admit(
+        ctx: &mut Context,
+        _: &Caller,
+        DeleteCopy { database, copy }: &DeleteCopy,
+    ) -> ApiResult<Admission> {
+        let unit = ctx.app.require::<UnitSpec>(database.as_str()).await?;
+        agents::view(&ctx.app, &unit)
+            .await?
+            .find_copy(copy)
+            .ok_or_else(|| ApiError::not_found("Copy", copy))?;
+        check_exclusive(&ctx.app, database, &[ActivateCopy::TYPE], None)?;
+        // Replaced data may hold the only record of the commits that an activation discarded.
+        let approval = copy.starts_with(REPLACED_COPY_PREFIX).then_some(APPROVAL_TTL);
+        Ok(Admission::new(format!("delete the copy {copy} of {database}")).approval(approval))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        DeleteCopy { database, copy }: &DeleteCopy,
+        (): (),
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let unreachable = delete_everywhere(&ctx.app, database, copy, false).await?;
+        if !unreachable.is_empty() {
+            return Err(rejected(format!(
+                "{copy} may remain in {}, whose agent is unreachable",
+                join(unreachable)
+            )));
+        }
+        operation.status.log("deleted", format!("{database} has no copy {copy} any more"), Timestamp::now());
+        Ok(Progress::Done)
+    }
+}

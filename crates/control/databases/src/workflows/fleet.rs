@@ -1,0 +1,171 @@
+//! The `fleet` workflow: runs a job on the selected units in waves, as one child operation per unit.
+//!
+//! Pausing or cancelling it starts no further wave; the children that are running continue.
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::UnitId;
+use dujiang_api::operation::{Operation, OperationSpec, OperationState};
+use dujiang_api::selector::Selector;
+use dujiang_api::unit::UnitSpec;
+use dujiang_api::validation::join;
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::ApiError;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::child_operation;
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_apiserver::state::App;
+use dujiang_database::operation::{FleetJob, FleetOperation, FleetProgress, WaveMember};
+use dujiang_workflow::{Progress, Step};
+use jiff::Timestamp;
+use serde_json::json;
+
+use super::steps::{APPROVAL_TTL, require_repository, stored};
+use super::update;
+use crate::agents::rejected;
+
+/// A wave starts in one store transaction.
+const WAVE_SIZE_MAX: u16 = 32;
+/// The progress of all units is one record.
+const UNITS_MAX: usize = 1_000;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum FleetStep {
+    Plan,
+    /// Checks every unit before any is changed.
+    Preflight,
+    Waves,
+}
+
+pub(super) struct FleetWorkflow;
+
+#[async_trait]
+impl Workflow for FleetWorkflow {
+    type Params = FleetOperation;
+    type Step = FleetStep;
+
+    const STEPS: &'static [Step<FleetStep>] = &[
+        Step::new(FleetStep::Plan, "plan"),
+        Step::new(FleetStep::Preflight, "preflight"),
+        Step::new(FleetStep::Waves, "waves"),
+    ];
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
+
+    async fn admit(ctx: &mut Context, _: &Caller, params: &FleetOperation) -> ApiResult<Admission> {
+        if !(1..=WAVE_SIZE_MAX).contains(&params.wave_size) {
+            return Err(ApiError::invalid(format!(
+                "params.wave_size: must be between 1 and {WAVE_SIZE_MAX}"
+            )));
+        }
+        let count = select(&ctx.app, params)?.len();
+        let FleetJob::Update(change) = &params.job else {
+            return Ok(Admission::new(format!("{count} units: {}", params.job.name())));
+        };
+        update::validate(change)?;
+        let approval = ctx.app.policies.spec().approve_moves.then_some(APPROVAL_TTL);
+        Ok(Admission::new(format!("{count} units: {change}")).approval(approval))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &FleetOperation,
+        step: FleetStep,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let mut progress = match step {
+            FleetStep::Plan => FleetProgress::new(select(&ctx.app, params)?, params.wave_size.into()),
+            _ => stored(operation)?,
+        };
+        let outcome = match step {
+            FleetStep::Plan => Progress::Done,
+            FleetStep::Preflight => check_next(&ctx.app, &params.job, &mut progress).await?,
+            FleetStep::Waves => advance(ctx, &params.job, &mut progress, operation).await?,
+        };
+        operation.status.result = Some(json!(progress));
+        Ok(outcome)
+    }
+}
+
+fn select(app: &App, params: &FleetOperation) -> ApiResult<Vec<UnitId>> {
+    let selector: Selector =
+        params.selector.parse().map_err(|error| ApiError::invalid(format!("params.selector: {error}")))?;
+    let cache = app.cache();
+    let units = cache.units.iter().filter(|(_, unit)| selector.matches(&unit.metadata.labels));
+    let units: Vec<UnitId> = units.map(|(id, _)| id.clone()).collect();
+    if units.is_empty() || units.len() > UNITS_MAX {
+        return Err(rejected(format!(
+            "the selector matches {} units; it must match 1 to {UNITS_MAX}",
+            units.len()
+        )));
+    }
+    Ok(units)
+}
+
+async fn check_next(app: &App, job: &FleetJob, progress: &mut FleetProgress) -> ApiResult<Progress> {
+    let Some(WaveMember { unit, .. }) = progress.waves.iter().flatten().nth(progress.checked) else {
+        return Ok(Progress::Done);
+    };
+    match job {
+        FleetJob::Update(change) => {
+            update::preflight(app, &app.require::<UnitSpec>(unit.as_str()).await?, change).await?;
+        }
+        _ => drop(require_repository(app, unit).await?),
+    }
+    progress.checked += 1;
+    Ok(Progress::Waiting)
+}
+
+/// Starts the next wave, or records the outcomes of the current one.
+async fn advance(
+    ctx: &mut Context,
+    job: &FleetJob,
+    progress: &mut FleetProgress,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let (total, now) = (progress.waves.len(), Timestamp::now());
+    let is_open = |(_, wave): &(usize, &mut Vec<WaveMember>)| {
+        wave.iter().any(|it| it.state != OperationState::Succeeded)
+    };
+    let Some((number, wave)) = (1..).zip(&mut progress.waves).find(is_open) else {
+        operation.status.log("completed", format!("all {total} waves succeeded"), now);
+        return Ok(Progress::Done);
+    };
+    if wave.iter().all(|member| member.state.is_finished()) {
+        let failed = wave.iter().filter(|it| it.state == OperationState::Failed).map(|it| &it.unit);
+        return Err(rejected(format!(
+            "wave {number} of {total} failed for {}; no later wave was started",
+            join(failed)
+        )));
+    }
+    if wave.iter().all(|member| member.operation.is_none()) {
+        operation.status.log(
+            "wave",
+            format!("wave {number} of {total}: {}", join(wave.iter().map(|it| &it.unit))),
+            now,
+        );
+    }
+    for member in wave.iter_mut().filter(|member| !member.state.is_finished()) {
+        let Some(name) = &member.operation else {
+            let child = child_operation(
+                operation,
+                job.for_unit(&member.unit),
+                &format!("{} {}", job.name(), member.unit),
+            );
+            ctx.txn.save(&child)?;
+            (member.operation, member.state) = (Some(child.name().to_owned()), OperationState::Running);
+            continue;
+        };
+        if ctx.app.cache().operations.keys().any(|id| id.as_str() == name) {
+            continue;
+        }
+        let child = ctx.app.require::<OperationSpec>(name).await?.status;
+        if child.state.is_finished() {
+            member.state = child.state;
+            let (event, last) =
+                (if child.state == OperationState::Failed { "error" } else { "done" }, child.events.last());
+            operation.status.log(event, format!("{}: {}", member.unit, join(last.map(|it| &it.reason))), now);
+        }
+    }
+    Ok(Progress::Waiting)
+}

@@ -1,0 +1,174 @@
+//! Checks and steps that several database workflows share.
+
+use std::time::Duration;
+
+use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::operation::{Operation, OperationState};
+use dujiang_api::unit::{Phase, Unit, UnitSpec};
+use dujiang_api::{DcId, UnitId};
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::state::App;
+use dujiang_database::command::{Command, JobRequest};
+use dujiang_database::report::BackupStatus;
+use dujiang_database::series::{RecoveryTarget, Series, describe_windows};
+use dujiang_workflow::Progress;
+use jiff::Timestamp;
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use tokio::time::sleep;
+
+use crate::agents::{self, Poll, rejected};
+
+/// Long enough to find an approver, short enough that the request still describes the situation.
+pub(super) const APPROVAL_TTL: Duration = Duration::from_secs(15 * 60);
+/// The timeout of a step that copies a whole database.
+pub(super) const COPY_TIMEOUT_S: u64 = 24 * 3600;
+/// Each attempt at a waiting step opens connections to agents.
+const PAUSE: Duration = Duration::from_millis(250);
+/// Bounds an operation's record if the reason for waiting keeps changing.
+const WAITING_EVENTS_MAX: usize = 200;
+
+/// Records why a step waits, unless the last event does, and delays the next attempt.
+pub(super) async fn wait(operation: &mut Operation, reason: String) -> Progress {
+    let events = &operation.status.events;
+    if events.len() < WAITING_EVENTS_MAX && events.last().is_none_or(|last| last.reason != reason) {
+        operation.status.log("waiting", reason, Timestamp::now());
+    }
+    sleep(PAUSE).await;
+    Progress::Waiting
+}
+
+/// Starts or polls the job of the operation's current step. `None` means that the step must wait.
+pub(super) async fn run_job<T: DeserializeOwned>(
+    app: &App,
+    operation: &mut Operation,
+    (unit, dc): (&Unit, &DcId),
+    command: Command,
+) -> ApiResult<Option<T>> {
+    let step = operation.status.step.as_ref().map_or("", |step| &step.name);
+    let request = JobRequest { id: format!("{}/{step}", operation.name()), command };
+    match agents::poll(app, unit, dc, &request).await? {
+        Poll::Done(result) => return Ok(Some(result)),
+        Poll::Running => {}
+        Poll::Unreachable(cause) => drop(wait(operation, cause).await),
+    }
+    Ok(None)
+}
+
+/// What an earlier step has stored in the operation's result.
+pub(super) fn stored<T: DeserializeOwned>(operation: &Operation) -> ApiResult<T> {
+    let result = serde_json::from_value(operation.status.result.clone().unwrap_or_default());
+    result.map_err(|error| rejected(format!("the operation's result is invalid: {error}")))
+}
+
+/// The unit, if it has a backup repository.
+pub(super) async fn require_repository(app: &App, id: &UnitId) -> ApiResult<Unit> {
+    let unit = app.require::<UnitSpec>(id.as_str()).await?;
+    let name = unit.spec.repository();
+    if app.resources.get::<BackupRepositorySpec>(name).await?.is_none() {
+        return Err(rejected(format!("{id} has no backups: create the BackupRepository {name}")));
+    }
+    Ok(unit)
+}
+
+/// Fails if an operation of one of these types is running on the unit, and was created before `own` if that is given.
+pub(super) fn check_exclusive(
+    app: &App,
+    id: &UnitId,
+    kinds: &[&str],
+    own: Option<&Operation>,
+) -> ApiResult<()> {
+    let conflicts = |other: &&Operation| {
+        kinds.contains(&other.spec.kind.as_str())
+            && other.spec.target.name == id.as_str()
+            && other.status.state != OperationState::Awaiting
+            && own.is_none_or(|own| other.metadata.created_at < own.metadata.created_at)
+    };
+    match app.cache().operations.values().find(conflicts) {
+        Some(other) => Err(rejected(format!("{} is in progress on {id}", other.name()))),
+        None => Ok(()),
+    }
+}
+
+/// Deletes a copy wherever an agent is reachable, and returns the data centers in which none is.
+pub(super) async fn delete_everywhere(
+    app: &App,
+    id: &UnitId,
+    copy: &str,
+    only_incomplete: bool,
+) -> ApiResult<Vec<DcId>> {
+    let Some(unit) = app.resources.get::<UnitSpec>(id.as_str()).await? else { return Ok(Vec::new()) };
+    let view = agents::view(app, &unit).await?;
+    for dc in view.replicas.keys() {
+        agents::call::<()>(app, &unit, dc, Command::DeleteCopy { copy: copy.to_owned(), only_incomplete })
+            .await?;
+    }
+    Ok(unit.spec.replicas.into_iter().filter(|dc| !view.replicas.contains_key(dc)).collect())
+}
+
+/// The source and destination of a restore.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct RestorePlan {
+    pub(super) dc: DcId,
+    pub(super) series: String,
+}
+
+/// Archives the primary's WAL, checks that `target` is reachable, and stores a [`RestorePlan`]. Without a primary, only
+/// recovery itself can tell where the archive ends.
+pub(super) async fn plan_restore(
+    app: &App,
+    operation: &mut Operation,
+    unit: &Unit,
+    target: &RecoveryTarget,
+    (series, dc): (Option<&str>, Option<&DcId>),
+) -> ApiResult<Progress> {
+    let view = agents::view(app, unit).await?;
+    let dc = dc.cloned().map_or_else(|| agents::worker(unit, &view), Ok)?;
+    let (status, error): (Option<BackupStatus>, Option<String>) = match unit.status.phase {
+        Phase::Initializing | Phase::Electing => (None, None),
+        Phase::Serving => match run_job(app, operation, (unit, &view.home), Command::Archive).await? {
+            Some(outcome) => outcome,
+            None => return Ok(Progress::Waiting),
+        },
+        ref phase => return Ok(wait(operation, format!("{} is {phase}", unit.name())).await),
+    };
+    let written = status.as_ref().and_then(|status| Some(status.series.as_ref()?.name.as_str()));
+    let all: Vec<Series> = agents::call(app, unit, &dc, Command::ListSeries).await?;
+    // A series name ends with the time of the activation that began it.
+    let suffix = format!("-{}", unit.status.activation.as_ref().map_or(0, |it| it.at.as_second()));
+    let is_selected =
+        |it: &&Series| series.or(written).map_or(it.name.ends_with(&suffix), |name| it.name == name);
+    let selected =
+        all.iter().filter(is_selected).max_by_key(|it| it.backups.last().map(|backup| backup.finished_at));
+    let selected = selected
+        .ok_or_else(|| rejected(format!("no such series; see `dujiang db backups {}`", unit.name())))?;
+    match &status {
+        None => {
+            operation.status.log(
+                "warning",
+                "the unit has no primary, so its last commits may not be archived",
+                Timestamp::now(),
+            );
+        }
+        Some(status) if series.is_none() || series == written => {
+            let cause = error.as_ref().map(|error| format!("; WAL cannot be archived: {error}"));
+            let windows = format!("{}{}", describe_windows(&status.windows), cause.unwrap_or_default());
+            let is_reachable = match target {
+                RecoveryTarget::Latest => error.is_none(),
+                RecoveryTarget::Time(time) => {
+                    written.is_none() || status.windows.iter().any(|it| (it.from..=it.until).contains(time))
+                }
+                RecoveryTarget::Backup(_) => true,
+            };
+            if !is_reachable {
+                return Err(rejected(format!("{target} cannot be reached; {windows}")));
+            }
+        }
+        Some(_) => {}
+    }
+    let backup = selected.base_backup(target).map_err(rejected)?;
+    operation.status.log("restoring", format!("restoring backup {} in {dc}", backup.label), Timestamp::now());
+    operation.status.result = Some(json!(RestorePlan { dc, series: selected.name.clone() }));
+    Ok(Progress::Done)
+}

@@ -1,0 +1,249 @@
+//! The `update-database` workflow: changes parameters or the minor version, and restarts the replicas that need it.
+//!
+//! Only standbys are restarted, one at a time. The primary first becomes one through a planned move, and moves back
+//! afterwards. Each attempt derives the next action from the agents' reports, so a failover merely changes the order.
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::operation::{Move, Operation, OperationSpec, Params as _};
+use dujiang_api::report::ReplicaState;
+use dujiang_api::unit::{Phase, Unit, UnitSpec};
+use dujiang_api::validation::join;
+use dujiang_api::{DcId, FieldErrors, UnitId, parameters};
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::ApiError;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::child_operation;
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_apiserver::state::App;
+use dujiang_apiserver::unit_state::ObservedState;
+use dujiang_database::command::{Command, JobRequest};
+use dujiang_database::operation::{ActivateCopy, DatabaseChange, UpdateDatabase};
+use dujiang_database::report::DatabaseView;
+use dujiang_unit::controller::{check_standby_restart, move_rejection};
+use dujiang_workflow::{Progress, Step};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+
+use super::steps::{APPROVAL_TTL, check_exclusive, stored, wait};
+use crate::agents::{self, rejected};
+
+const CONFLICTS: &[&str] = &[UpdateDatabase::TYPE, ActivateCopy::TYPE];
+/// Two moves are needed. More mean that they keep failing.
+const MOVES_MAX: usize = 6;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum UpdateStep {
+    Preflight,
+    Apply,
+    Restart,
+}
+
+/// The operation's result.
+#[derive(Debug, Serialize, Deserialize)]
+struct UpdateProgress {
+    /// The home before the update.
+    home: DcId,
+    /// The moves that the update has started.
+    moves: Vec<String>,
+}
+
+/// The next action of a rolling restart.
+enum RollingAction {
+    Wait(String),
+    Restart(DcId),
+    Move(DcId),
+    Finish,
+}
+
+pub(super) struct UpdateWorkflow;
+
+#[async_trait]
+impl Workflow for UpdateWorkflow {
+    type Params = UpdateDatabase;
+    type Step = UpdateStep;
+
+    // A cancellation keeps the new settings, and leaves the remaining restarts pending.
+    const STEPS: &'static [Step<UpdateStep>] = &[
+        Step::new(UpdateStep::Preflight, "preflight").timeout_s(60),
+        Step::new(UpdateStep::Apply, "apply").timeout_s(60),
+        Step::new(UpdateStep::Restart, "restart").timeout_s(1800),
+    ];
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
+
+    async fn admit(
+        ctx: &mut Context,
+        _: &Caller,
+        UpdateDatabase { database, change }: &UpdateDatabase,
+    ) -> ApiResult<Admission> {
+        validate(change)?;
+        check_exclusive(&ctx.app, database, CONFLICTS, None)?;
+        ctx.app.require::<UnitSpec>(database.as_str()).await?;
+        let approval = ctx.app.policies.spec().approve_moves.then_some(APPROVAL_TTL);
+        Ok(Admission::new(format!("{database}: {change}")).approval(approval))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        UpdateDatabase { database, change }: &UpdateDatabase,
+        step: UpdateStep,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        match step {
+            UpdateStep::Preflight => {
+                check_exclusive(&ctx.app, database, CONFLICTS, Some(operation))?;
+                preflight(&ctx.app, &ctx.app.require::<UnitSpec>(database.as_str()).await?, change).await?;
+            }
+            UpdateStep::Apply => {
+                let mut unit = ctx.lock_unit(database).await?;
+                let before = unit.spec.parameters.clone();
+                unit.spec.parameters.retain(|name, _| !change.reset.contains(name));
+                unit.spec.parameters.extend(change.set.clone());
+                unit.metadata.generation += u64::from(unit.spec.parameters != before);
+                unit.status.version = change.version.clone().or(unit.status.version);
+                ctx.txn.save(&unit)?;
+                operation.status.result =
+                    Some(json!(UpdateProgress { home: unit.status.home, moves: Vec::new() }));
+            }
+            UpdateStep::Restart => return restart(ctx, database, operation).await,
+        }
+        Ok(Progress::Done)
+    }
+}
+
+/// Checks the syntax of a change.
+pub(super) fn validate(change: &DatabaseChange) -> ApiResult<()> {
+    let mut errors = FieldErrors::default();
+    parameters::validate("set", &change.set, &mut errors);
+    for name in &change.reset {
+        errors.check(&format!("reset.{name}"), parameters::check_name(name));
+    }
+    if let Some(version) = &change.version {
+        errors.check("version", parameters::major_version(version).map(drop));
+    }
+    if errors.0.is_empty() { Ok(()) } else { Err(ApiError::from(errors.0)) }
+}
+
+/// Checks that every replica's agent is reachable and has the requested version.
+pub(super) async fn preflight(app: &App, unit: &Unit, change: &DatabaseChange) -> ApiResult<()> {
+    let (name, view) = (unit.name(), agents::view(app, unit).await?);
+    if let Some(dc) = unit.spec.replicas.iter().find(|dc| !view.replicas.contains_key(dc)) {
+        return Err(rejected(format!("the replica of {name} in {dc} is unreachable; see `dujiang status`")));
+    }
+    let Some(version) = &change.version else { return Ok(()) };
+    let running = view.replicas.get(&view.home).and_then(|report| report.version.as_deref());
+    let running = running.ok_or_else(|| rejected(format!("the primary of {name} does not respond")))?;
+    if parameters::major_version(running) != parameters::major_version(version) {
+        return Err(rejected(format!(
+            "{name} runs PostgreSQL {running}, and major upgrades are not supported"
+        )));
+    }
+    if unit.spec.replicas.len() == 1 {
+        return Err(rejected(no_standby(unit)));
+    }
+    for dc in &unit.spec.replicas {
+        let installed: Vec<String> = agents::call(app, unit, dc, Command::ListVersions).await?;
+        if !installed.contains(version) {
+            let found = join(installed);
+            return Err(rejected(format!(
+                "the host of {name} in {dc} lacks PostgreSQL {version}; it has {found}"
+            )));
+        }
+    }
+    Ok(())
+}
+
+fn no_standby(unit: &Unit) -> String {
+    format!("{} has no standby to take over during the restart; add a replica", unit.name())
+}
+
+async fn restart(ctx: &mut Context, id: &UnitId, operation: &mut Operation) -> ApiResult<Progress> {
+    let (mut progress, app): (UpdateProgress, _) = (stored(operation)?, &ctx.app);
+    if app.cache().operations.values().any(|other| other.spec.unit().as_ref() == Some(id)) {
+        return Ok(Progress::Waiting);
+    }
+    let unit = app.require::<UnitSpec>(id.as_str()).await?;
+    let view = agents::view(app, &unit).await?;
+    match next_action(app, &unit, &view, &progress.home)? {
+        RollingAction::Wait(reason) => Ok(wait(operation, reason).await),
+        RollingAction::Restart(dc) => {
+            let reason =
+                format!("the standby in {dc} restarts for {}", join(&view.replicas[&dc].pending_restart));
+            // The replica is briefly unavailable if it is restarting already.
+            let request = JobRequest { id: operation.name().to_owned(), command: Command::Restart };
+            agents::poll::<()>(app, &unit, &dc, &request).await?;
+            Ok(wait(operation, reason).await)
+        }
+        RollingAction::Move(_) if progress.moves.len() >= MOVES_MAX => {
+            Err(rejected(format!("the moves keep failing; see {}", join(progress.moves))))
+        }
+        RollingAction::Move(to) => {
+            let reason = format!("{id} moves to {to}");
+            let child =
+                child_operation(operation, OperationSpec::new(&Move { unit: id.clone(), to }), &reason);
+            ctx.txn.save(&child)?;
+            progress.moves.push(child.name().to_owned());
+            operation.status.result = Some(json!(progress));
+            operation.status.log("moving", reason, Timestamp::now());
+            Ok(Progress::Waiting)
+        }
+        RollingAction::Finish => {
+            let version = view.replicas[&view.home].version.as_deref().unwrap_or_default();
+            let reason = format!("all replicas run PostgreSQL {version} with the current settings");
+            operation.status.log("updated", reason, Timestamp::now());
+            Ok(Progress::Done)
+        }
+    }
+}
+
+fn next_action(
+    app: &App,
+    unit: &Unit,
+    view: &DatabaseView,
+    original_home: &DcId,
+) -> ApiResult<RollingAction> {
+    let (observed, home) = (ObservedState::of(app, unit), &unit.status.home);
+    let (state, wait) = (observed.view(unit, None), |reason| Ok(RollingAction::Wait(reason)));
+    let is_current =
+        |dc: &DcId| view.replicas.get(dc).is_some_and(|it| it.revision >= unit.metadata.revision);
+    if unit.status.phase != Phase::Serving || !unit.spec.replicas.iter().all(is_current) {
+        return wait("every replica must report its settings".to_owned());
+    }
+    let is_pending = |dc: &DcId| view.replicas.get(dc).is_some_and(|it| !it.pending_restart.is_empty());
+    let is_running = |dc: &DcId| {
+        let state = observed.fresh_report(dc).map(|report| &report.state);
+        view.replicas[dc].version.is_some()
+            && matches!(state, Some(ReplicaState::Following { streaming: true, .. }))
+    };
+    let mut standbys: Vec<&DcId> = unit.spec.replicas.iter().filter(|dc| *dc != home).collect();
+    let region = |dc: &DcId| unit.status.placement.get(dc).map(|placement| &placement.region);
+    standbys.sort_by_key(|dc| (is_running(dc), region(dc) != region(home)));
+    // A standby that is down comes first: the change may be its remedy, and the others must not stop meanwhile.
+    if let Some(&dc) = standbys.iter().find(|dc| is_pending(dc) || !is_running(dc)) {
+        if !is_pending(dc) {
+            let error = observed.fresh_report(dc).and_then(|report| report.error.as_ref());
+            return wait(format!(
+                "the standby in {dc} must stream again{}",
+                error.map(|it| format!(": {it}")).unwrap_or_default()
+            ));
+        }
+        return check_standby_restart(&state, dc)
+            .map_or_else(wait, |()| Ok(RollingAction::Restart(dc.clone())));
+    }
+    if !is_pending(home) {
+        standbys.retain(|dc| *dc == original_home);
+        if standbys.is_empty() {
+            return Ok(RollingAction::Finish);
+        }
+    }
+    let first = standbys.first().ok_or_else(|| rejected(no_standby(unit)))?;
+    match standbys.iter().find(|to| move_rejection(&state, to).is_none()) {
+        Some(&to) => Ok(RollingAction::Move(to.clone())),
+        None => wait(format!(
+            "a move to {first} fails the rule {}",
+            join(move_rejection(&state, first).map(|it| it.rule))
+        )),
+    }
+}

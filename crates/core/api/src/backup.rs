@@ -1,0 +1,116 @@
+//! The `BackupRepository` kind: where the backups and archived WAL of units are stored, and on what schedule.
+
+use std::path::{Component, Path, PathBuf};
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::platform::Empty;
+use crate::{AccessClass, FieldErrors, Kind, Object, ResourceSet};
+
+/// The repository of every unit that does not name another.
+pub const DEFAULT_REPOSITORY: &str = "default";
+
+/// Storage for the encrypted backups and archived WAL of units. Units use the one named `default` unless they name another.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct BackupRepositorySpec {
+    /// An existing directory that all database hosts share, or the key prefix in the bucket.
+    #[schema(value_type = String)]
+    pub path: PathBuf,
+    /// S3-compatible object storage, instead of a directory.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub s3: Option<S3Storage>,
+    /// Intervals and retention.
+    #[serde(default)]
+    pub schedule: BackupSchedule,
+}
+
+/// A bucket, addressed by path over HTTPS.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct S3Storage {
+    /// `HOST` or `HOST:PORT`.
+    pub endpoint: String,
+    /// The bucket's name.
+    pub bucket: String,
+    /// The bucket's region.
+    pub region: String,
+    /// A JSON file with `access_key` and `secret_key` on every database host.
+    #[schema(value_type = String)]
+    pub credentials_file: PathBuf,
+    /// The endpoint's CA certificate on every database host. Default: the system's trust store.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>)]
+    pub ca_file: Option<PathBuf>,
+}
+
+/// When backups are taken, verified and deleted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct BackupSchedule {
+    /// Hours between full backups.
+    pub full_hours: u16,
+    /// Hours between backups of any type; those that are not full are differential.
+    pub differential_hours: u16,
+    /// Hours between test restores.
+    pub verification_hours: u16,
+    /// Full backups to keep, each with the differential backups and WAL that follow it.
+    pub retention: u16,
+    /// Seconds after which an incomplete WAL segment is archived. It bounds the loss if all replicas are destroyed.
+    pub archive_timeout_s: u16,
+}
+
+impl Default for BackupSchedule {
+    fn default() -> Self {
+        Self {
+            full_hours: 168,
+            differential_hours: 24,
+            verification_hours: 168,
+            retention: 4,
+            archive_timeout_s: 60,
+        }
+    }
+}
+
+impl Kind for BackupRepositorySpec {
+    type Status = Empty;
+
+    const KIND: &'static str = "BackupRepository";
+    const PLURAL: &'static str = "backuprepositories";
+    const COLUMNS: &'static [(&'static str, &'static str)] =
+        &[("Bucket", "/spec/s3/bucket"), ("Path", "/spec/path"), ("Retention", "/spec/schedule/retention")];
+    const ACCESS: AccessClass = AccessClass::Platform;
+    // Agents write to the path and read the credentials file with their own privileges.
+    const PRIVILEGED_FIELDS: &'static [&'static str] = &["path", "s3"];
+
+    fn initial_status(&self, _now: Timestamp) -> Empty {
+        Empty {}
+    }
+
+    fn validate(new: &Object<Self>, _: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+        let Self { path, s3, schedule } = &new.spec;
+        errors.check("spec.path", check_path(path));
+        if let Some(S3Storage { endpoint, bucket, region, credentials_file, ca_file }) = s3 {
+            errors.check("spec.s3.credentials_file", check_path(credentials_file));
+            errors.check("spec.s3.ca_file", ca_file.as_deref().map_or(Ok(()), check_path));
+            for (field, text) in [("endpoint", endpoint), ("bucket", bucket), ("region", region)] {
+                let is_valid = text.bytes().all(|it| it.is_ascii_alphanumeric() || b".-:".contains(&it));
+                let message = "must consist of letters, digits, '.', '-' and ':'";
+                errors.require(is_valid && !text.is_empty(), &format!("spec.s3.{field}"), message);
+            }
+        }
+        // The upper bounds keep a working schedule within the thresholds of the backup alerts.
+        errors.range("spec.schedule.full_hours", schedule.full_hours, 1..=31 * 24);
+        errors.range("spec.schedule.differential_hours", schedule.differential_hours, 1..=168);
+        errors.range("spec.schedule.verification_hours", schedule.verification_hours, 1..=168);
+        errors.range("spec.schedule.retention", schedule.retention, 1..=1_000);
+        errors.range("spec.schedule.archive_timeout_s", schedule.archive_timeout_s, 5..=600);
+    }
+}
+
+fn check_path(path: &Path) -> Result<(), String> {
+    let is_normal = path.is_absolute() && !path.components().any(|part| part == Component::ParentDir);
+    if is_normal { Ok(()) } else { Err("must be an absolute path without `..`".to_owned()) }
+}

@@ -1,0 +1,150 @@
+//! The PostgreSQL parameters that a unit may set, and the syntax of versions.
+//!
+//! The list excludes whatever durability, replication or the agent's access depends on. Its ranges lie within those of
+//! PostgreSQL 15 to 18, so a valid value can never prevent a start.
+
+use std::collections::BTreeMap;
+
+use crate::validation::{FieldErrors, suggestion};
+
+/// Type and inclusive range of a value.
+#[derive(Debug, Clone, Copy)]
+enum Domain {
+    Boolean,
+    Integer(u64, u64),
+    Real(f64, f64),
+    /// With a unit; the range is in kB.
+    Memory(u64, u64),
+    /// With a unit, or 0 if the range includes it; the range is in milliseconds.
+    Duration(u64, u64),
+}
+
+const MB: u64 = 1 << 10;
+const GB: u64 = 1 << 20;
+const DAY: u64 = 86_400_000;
+
+const PARAMETERS: &[(&str, Domain)] = &[
+    ("autovacuum_analyze_scale_factor", Domain::Real(0.0, 100.0)),
+    ("autovacuum_max_workers", Domain::Integer(1, 16)),
+    ("autovacuum_naptime", Domain::Duration(1_000, DAY)),
+    ("autovacuum_vacuum_cost_limit", Domain::Integer(1, 10_000)),
+    ("autovacuum_vacuum_scale_factor", Domain::Real(0.0, 100.0)),
+    ("checkpoint_timeout", Domain::Duration(30_000, 1_800_000)),
+    ("deadlock_timeout", Domain::Duration(10, 60_000)),
+    ("default_statistics_target", Domain::Integer(1, 10_000)),
+    ("effective_cache_size", Domain::Memory(MB, 4_096 * GB)),
+    ("effective_io_concurrency", Domain::Integer(0, 1_000)),
+    ("jit", Domain::Boolean),
+    ("lock_timeout", Domain::Duration(0, DAY)),
+    ("log_lock_waits", Domain::Boolean),
+    ("log_min_duration_statement", Domain::Duration(10, DAY)),
+    ("maintenance_work_mem", Domain::Memory(MB, 64 * GB)),
+    ("max_files_per_process", Domain::Integer(100, 65_536)),
+    ("max_parallel_workers_per_gather", Domain::Integer(0, 8)),
+    ("random_page_cost", Domain::Real(0.1, 100.0)),
+    ("statement_timeout", Domain::Duration(0, DAY)),
+    ("temp_file_limit", Domain::Memory(MB, 1_024 * GB)),
+    ("track_activity_query_size", Domain::Memory(1, MB)),
+    ("track_io_timing", Domain::Boolean),
+    ("work_mem", Domain::Memory(64, 2 * GB)),
+];
+
+/// Reports each unknown parameter and invalid value under `field`.
+pub fn validate(field: &str, parameters: &BTreeMap<String, String>, errors: &mut FieldErrors) {
+    for (name, value) in parameters {
+        errors.check(&format!("{field}.{name}"), check(name, value));
+    }
+}
+
+fn domain(name: &str) -> Result<Domain, String> {
+    PARAMETERS.iter().find(|(known, _)| *known == name).map(|(_, domain)| *domain).ok_or_else(|| {
+        let hint = suggestion(name, PARAMETERS.iter().map(|(known, _)| *known));
+        format!("is unknown or managed by the platform{hint}")
+    })
+}
+
+/// Checks that a unit may set a parameter.
+pub fn check_name(name: &str) -> Result<(), String> {
+    domain(name).map(drop)
+}
+
+/// Checks one parameter.
+pub fn check(name: &str, value: &str) -> Result<(), String> {
+    let within = |number: Option<u64>, min, max| number.is_some_and(|it| (min..=max).contains(&it));
+    let (is_valid, expected) = match domain(name)? {
+        Domain::Boolean => (["on", "off"].contains(&value), "`on` or `off`".to_owned()),
+        Domain::Integer(min, max) => {
+            (within(quantity(value, &[("", 1)]), min, max), format!("an integer from {min} to {max}"))
+        }
+        Domain::Real(min, max) => {
+            let is_decimal = value.bytes().all(|it| it.is_ascii_digit() || it == b'.');
+            let is_within = value.parse().is_ok_and(|it: f64| (min..=max).contains(&it));
+            (is_decimal && is_within, format!("a number from {min} to {max}"))
+        }
+        Domain::Memory(min, max) => (
+            within(quantity(value, &[("kB", 1), ("MB", MB), ("GB", GB)]), min, max),
+            format!("{min}kB to {}MB, with the unit kB, MB or GB", max / MB),
+        ),
+        Domain::Duration(min, max) => {
+            let units = [("ms", 1), ("s", 1_000), ("min", 60_000), ("h", 3_600_000)];
+            (
+                within(if value == "0" { Some(0) } else { quantity(value, &units) }, min, max),
+                format!("{min}ms to {}s, with the unit ms, s, min or h", max / 1_000),
+            )
+        }
+    };
+    if is_valid { Ok(()) } else { Err(format!("{value:?} is invalid; expected {expected}")) }
+}
+
+/// Parses digits followed by a unit. PostgreSQL would read a leading zero as octal.
+fn quantity(text: &str, units: &[(&str, u64)]) -> Option<u64> {
+    let (digits, unit) = text.split_at(text.bytes().take_while(u8::is_ascii_digit).count());
+    let number = digits.parse::<u64>().ok().filter(|number| number.to_string() == digits)?;
+    number.checked_mul(units.iter().find(|(name, _)| *name == unit)?.1)
+}
+
+/// The major version of `MAJOR.MINOR`. Fails for other text and for versions before 15.
+pub fn major_version(version: &str) -> Result<u64, String> {
+    let number = |text| quantity(text, &[("", 1)]);
+    let major = version.split_once('.').and_then(|(major, minor)| number(minor).and(number(major)));
+    major
+        .filter(|major| *major >= 15)
+        .ok_or_else(|| format!("{version:?} is not a PostgreSQL version of 15 or later, such as 15.18"))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn validates_names_and_values() {
+        for (name, value) in
+            [("work_mem", "8MB"), ("jit", "off"), ("lock_timeout", "0"), ("random_page_cost", "1.1")]
+        {
+            assert_eq!(check(name, value), Ok(()), "{name}");
+        }
+        for (name, value) in [
+            ("fsync", "off"),
+            ("synchronous_commit", "local"),
+            ("work_mem", "8"),
+            ("work_mem", "8mb"),
+            ("work_mem", "1kB"),
+            ("work_mem", "99999999999999999GB"),
+            ("work_mem", "8MB'\nfsync='off"),
+            ("autovacuum_max_workers", "08"),
+            ("checkpoint_timeout", "0"),
+            ("random_page_cost", "1e1"),
+            ("jit", "true "),
+        ] {
+            assert!(check(name, value).is_err(), "{name}={value}");
+        }
+    }
+
+    #[test]
+    fn parses_versions() {
+        assert_eq!(major_version("18.4"), Ok(18));
+        for invalid in ["18", "14.2", "18.", "18.4.1", "../18.4"] {
+            assert!(major_version(invalid).is_err(), "{invalid}");
+        }
+    }
+}

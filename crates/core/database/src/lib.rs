@@ -1,0 +1,10 @@
+//! The model of database maintenance: backups and their recovery windows, restored copies, and the commands and workflows
+//! that act on them.
+//!
+//! This crate is pure. Agents execute the [`command`]s, and the control plane runs the [`operation`]s.
+
+pub mod command;
+pub mod discard;
+pub mod operation;
+pub mod report;
+pub mod series;

@@ -1,0 +1,131 @@
+//! What agents report about their databases, and the control plane's view of it.
+
+use std::collections::BTreeMap;
+
+use dujiang_api::{AppId, DcId, Epoch, Revision};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::series::{RecoveryWindow, Series};
+
+/// The name of the temporary copy of a test restore.
+pub const VERIFICATION_COPY: &str = "verification";
+/// Prefix of the copy that holds the data which an activation replaced. The activation's epoch follows it.
+pub const REPLACED_COPY_PREFIX: &str = "replaced-";
+
+/// An entry of `GET /v1/databases`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DatabaseView {
+    /// The unit's application.
+    pub application: AppId,
+    /// Data center of the primary.
+    pub home: DcId,
+    /// The backup repository in use, if any.
+    pub repository: Option<String>,
+    /// The reports by data center. A replica whose agent did not respond is missing.
+    pub replicas: BTreeMap<DcId, DatabaseReport>,
+}
+
+impl DatabaseView {
+    /// The state of backups according to the primary, if it is known.
+    pub fn backups(&self) -> Option<&BackupStatus> {
+        self.replicas.get(&self.home)?.backups.as_ref()
+    }
+
+    /// The copy with this name. Every replica keeps its replaced data, of which the former primary's is the most complete.
+    pub fn find_copy(&self, name: &str) -> Option<(&DcId, &DatabaseCopy)> {
+        self.copies()
+            .filter(|(_, copy)| copy.name == name)
+            .max_by_key(|(_, copy)| (copy.primary_epoch, copy.recovered_until))
+    }
+
+    /// All copies with their data centers.
+    pub fn copies(&self) -> impl Iterator<Item = (&DcId, &DatabaseCopy)> {
+        self.replicas.iter().flat_map(|(dc, report)| report.copies.iter().map(move |copy| (dc, copy)))
+    }
+}
+
+/// One agent's report about one replica.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DatabaseReport {
+    /// The unit's revision to which `pending_restart` refers.
+    pub revision: Revision,
+    /// The running server's version; `None` if it does not respond.
+    pub version: Option<String>,
+    /// Size of the application's database.
+    pub bytes: Option<u64>,
+    /// The settings that take effect only after a restart, `version` among them.
+    pub pending_restart: Vec<String>,
+    /// Set by a primary that has a repository.
+    pub backups: Option<BackupStatus>,
+    /// The copies on the replica's host.
+    pub copies: Vec<DatabaseCopy>,
+}
+
+/// The state of a primary's backups and WAL archiving.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BackupStatus {
+    /// The series that it writes; `None` until the repository was read.
+    pub series: Option<Series>,
+    /// The restorable periods of that series.
+    pub windows: Vec<RecoveryWindow>,
+    /// The last failure of archiving or of a backup, until the next success.
+    pub error: Option<String>,
+}
+
+impl BackupStatus {
+    /// The end of the newest backup.
+    pub fn backed_up_at(&self) -> Option<Timestamp> {
+        Some(self.series.as_ref()?.backups.last()?.finished_at)
+    }
+
+    /// The last successful test restore.
+    pub fn verified_at(&self) -> Option<Timestamp> {
+        self.series.as_ref()?.backups.iter().filter_map(|backup| backup.verified_at).max()
+    }
+
+    /// The latest restorable time.
+    pub fn restorable_until(&self) -> Option<Timestamp> {
+        Some(self.windows.last()?.until)
+    }
+}
+
+/// A read-only database beside a replica: a restored backup, or the data that an activation replaced.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DatabaseCopy {
+    /// Its name, unique on its host.
+    pub name: String,
+    /// The operation that restored it; `None` for replaced data.
+    pub operation: Option<String>,
+    /// The label of the backup from which it was restored.
+    pub backup: Option<String>,
+    /// The time of its last commit, to within a second. Replaced data has none until it is first opened.
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub recovered_until: Option<Timestamp>,
+    /// An upper bound of its timeline.
+    pub timeline: u32,
+    /// The last epoch in which replaced data was the primary, if any.
+    pub primary_epoch: Option<Epoch>,
+}
+
+/// A client's session on a primary.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DatabaseSession {
+    /// The server process.
+    pub pid: i32,
+    /// Its role.
+    pub user: String,
+    /// The client's address.
+    pub client: Option<String>,
+    /// `state` of `pg_stat_activity`.
+    pub state: Option<String>,
+    /// Age of its transaction in milliseconds.
+    pub transaction_ms: Option<u64>,
+    /// `TYPE:EVENT` if it is waiting.
+    pub wait_event: Option<String>,
+    /// The sessions whose locks it waits for.
+    pub blocked_by: Vec<i32>,
+    /// Its current or last statement.
+    pub query: String,
+}

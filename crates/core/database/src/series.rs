@@ -1,0 +1,232 @@
+//! A series of backups with its WAL archive, and the points in time to which it can be restored.
+
+use std::fmt;
+use std::ops::Range;
+
+use dujiang_api::backup::BackupSchedule;
+use dujiang_api::validation::join;
+use dujiang_api::{Lsn, Position};
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The type of a backup.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum BackupType {
+    /// All files.
+    Full,
+    /// The files that changed since the last full backup.
+    Differential,
+}
+
+/// A backup whose WAL is archived.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Backup {
+    /// pgBackRest's label, such as `20261226-061614F`.
+    pub label: String,
+    /// Its type.
+    #[serde(rename = "type")]
+    pub kind: BackupType,
+    /// Its start, rounded down to a second.
+    #[schema(value_type = String, format = DateTime)]
+    pub started_at: Timestamp,
+    /// Its end, rounded up to a second.
+    #[schema(value_type = String, format = DateTime)]
+    pub finished_at: Timestamp,
+    /// Size of the database.
+    pub bytes: u64,
+    /// Space that it adds to the repository.
+    pub stored_bytes: u64,
+    /// Whether pages with invalid checksums were copied.
+    pub has_checksum_errors: bool,
+    /// When a test restore of it last succeeded.
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub verified_at: Option<Timestamp>,
+    /// The number of gaps in the WAL archive after it. Recovery cannot cross a gap.
+    pub later_gaps: usize,
+}
+
+/// The backups and WAL of one database history. Creating a unit or activating a copy starts a new series.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Series {
+    /// The name of its pgBackRest stanza.
+    pub name: String,
+    /// PostgreSQL's major version.
+    pub major_version: String,
+    /// The restorable backups, oldest first.
+    pub backups: Vec<Backup>,
+    /// The end of the last archived segment.
+    pub archived: Option<Position>,
+    /// Why the series cannot be read.
+    pub error: Option<String>,
+}
+
+/// A period in which every instant is restorable.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct RecoveryWindow {
+    /// The earliest time.
+    #[schema(value_type = String, format = DateTime)]
+    pub from: Timestamp,
+    /// The latest time.
+    #[schema(value_type = String, format = DateTime)]
+    pub until: Timestamp,
+}
+
+impl fmt::Display for RecoveryWindow {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:.0} to {:.0}", self.from, self.until)
+    }
+}
+
+/// Where recovery stops.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum RecoveryTarget {
+    /// At the end of the archive.
+    #[default]
+    Latest,
+    /// After the last commit at or before this time.
+    #[schema(value_type = String)]
+    Time(Timestamp),
+    /// At the end of the backup with this label.
+    Backup(String),
+}
+
+impl fmt::Display for RecoveryTarget {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::Latest => f.write_str("the latest commit"),
+            Self::Time(time) => time.fmt(f),
+            Self::Backup(label) => write!(f, "backup {label}"),
+        }
+    }
+}
+
+/// The number of `gaps` after a backup that needs the WAL in `wal`; `None` if a gap overlaps that WAL.
+pub fn later_gaps(wal: &Range<Lsn>, gaps: &[Range<Lsn>]) -> Option<usize> {
+    let overlaps = |gap: &Range<Lsn>| gap.start < wal.end && wal.start < gap.end;
+    (!gaps.iter().any(overlaps)).then(|| gaps.iter().filter(|gap| gap.start >= wal.end).count())
+}
+
+/// Describes windows for an error message.
+pub fn describe_windows(windows: &[RecoveryWindow]) -> String {
+    if windows.is_empty() {
+        "no time is restorable yet".to_owned()
+    } else {
+        format!("restorable: {}", join(windows))
+    }
+}
+
+impl Series {
+    /// The restorable periods, oldest first. `archived_until` is the time of the last archived commit, which only the
+    /// primary knows. Without it, and before a gap, WAL is certain to exist only up to the last backup.
+    pub fn windows(&self, archived_until: Option<Timestamp>) -> Vec<RecoveryWindow> {
+        let window = |run: &[Backup]| {
+            let (first, last) = (run.iter().find(|backup| !backup.has_checksum_errors)?, run.last()?);
+            let until = archived_until.filter(|_| last.later_gaps == 0).max(Some(last.started_at))?;
+            (first.finished_at <= until).then_some(RecoveryWindow { from: first.finished_at, until })
+        };
+        self.backups.chunk_by(|a, b| a.later_gaps == b.later_gaps).filter_map(window).collect()
+    }
+
+    /// The backup from which recovery reaches `target` soonest, assuming that the archive extends that far. One with
+    /// damaged pages is used only if it is named.
+    ///
+    /// # Errors
+    /// Explains why no backup qualifies.
+    pub fn base_backup(&self, target: &RecoveryTarget) -> Result<&Backup, String> {
+        if let Some(error) = &self.error {
+            return Err(error.clone());
+        }
+        let mut intact = self.backups.iter().rev().filter(|backup| !backup.has_checksum_errors);
+        let backup = match target {
+            RecoveryTarget::Latest => intact.next().filter(|backup| backup.later_gaps == 0),
+            RecoveryTarget::Backup(label) => self.backups.iter().find(|backup| backup.label == *label),
+            RecoveryTarget::Time(time) => {
+                let windows = self.windows(Some(Timestamp::MAX));
+                let is_covered = windows.iter().any(|window| (window.from..=window.until).contains(time));
+                intact.find(|backup| is_covered && backup.finished_at <= *time)
+            }
+        };
+        backup.ok_or_else(|| format!("no backup can be restored to {target}; see `dujiang db backups`"))
+    }
+
+    /// The backup that the schedule calls for at `now`, if any.
+    pub fn due(&self, schedule: &BackupSchedule, now: Timestamp) -> Option<BackupType> {
+        let is_recent = |backup: &Backup, hours: u16| {
+            now.duration_since(backup.started_at) < SignedDuration::from_hours(hours.into())
+        };
+        let usable = || self.backups.iter().filter(|backup| backup.later_gaps == 0);
+        if !usable().any(|it| it.kind == BackupType::Full && is_recent(it, schedule.full_hours)) {
+            return Some(BackupType::Full);
+        }
+        (!usable().any(|it| is_recent(it, schedule.differential_hours))).then_some(BackupType::Differential)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn at(hour: i64) -> Timestamp {
+        Timestamp::UNIX_EPOCH + SignedDuration::from_hours(hour)
+    }
+
+    /// Full backups that take an hour, each given by its start and its number of later gaps.
+    fn series(backups: &[(i64, usize)]) -> Series {
+        let backup = |&(hour, later_gaps): &(i64, usize)| Backup {
+            label: hour.to_string(),
+            kind: BackupType::Full,
+            started_at: at(hour),
+            finished_at: at(hour + 1),
+            bytes: 0,
+            stored_bytes: 0,
+            has_checksum_errors: false,
+            verified_at: None,
+            later_gaps,
+        };
+        Series { backups: backups.iter().map(backup).collect(), ..Series::default() }
+    }
+
+    #[test]
+    fn gap_splits_the_window() {
+        let series = series(&[(0, 2), (10, 1), (20, 1), (30, 0), (40, 0)]);
+        let window = |from, until| RecoveryWindow { from: at(from), until: at(until) };
+        assert_eq!(series.windows(Some(at(50))), [window(11, 20), window(31, 50)]);
+        assert_eq!(series.windows(None), [window(11, 20), window(31, 40)]);
+        let base =
+            |hour| series.base_backup(&RecoveryTarget::Time(at(hour))).ok().map(|it| it.label.as_str());
+        let expected = [None, Some("10"), Some("10"), None, Some("30"), Some("30"), Some("40")];
+        assert_eq!([5, 11, 20, 25, 31, 40, 41].map(base), expected);
+        assert!(series.base_backup(&RecoveryTarget::Backup("0".to_owned())).is_ok());
+    }
+
+    #[test]
+    fn latest_is_unreachable_across_a_gap() {
+        assert!(series(&[(0, 1)]).base_backup(&RecoveryTarget::Latest).is_err());
+        let gaps = [Lsn(10)..Lsn(20), Lsn(40)..Lsn(50)];
+        let count = |(start, end)| later_gaps(&(Lsn(start)..Lsn(end)), &gaps);
+        let expected = [Some(2), None, None, Some(1), Some(0)];
+        assert_eq!([(0, 10), (5, 11), (19, 25), (20, 30), (50, 60)].map(count), expected);
+    }
+
+    #[test]
+    fn skips_damaged_backup() {
+        let mut series = series(&[(0, 0), (10, 0)]);
+        series.backups[1].has_checksum_errors = true;
+        assert_eq!(series.base_backup(&RecoveryTarget::Latest).unwrap().label, "0");
+        series.backups.remove(0);
+        assert_eq!(series.windows(Some(at(20))), []);
+    }
+
+    #[test]
+    fn schedules_backups() {
+        let due = |backups, hour| series(backups).due(&BackupSchedule::default(), at(hour));
+        assert_eq!(due(&[], 0), Some(BackupType::Full));
+        assert_eq!(due(&[(0, 0)], 23), None);
+        assert_eq!(due(&[(0, 0)], 24), Some(BackupType::Differential));
+        assert_eq!(due(&[(0, 0)], 168), Some(BackupType::Full));
+        assert_eq!(due(&[(0, 1)], 2), Some(BackupType::Full), "after a gap");
+    }
+}

@@ -1,0 +1,57 @@
+//! Replaces a unit's database by a copy: the unit is initialized again, from that copy, under a new epoch.
+
+use dujiang_api::unit::{Activation, Durability, Phase, Unit, UnitStatus};
+use dujiang_api::validation::join;
+use dujiang_api::{DcId, Epoch, Kind as _};
+use jiff::Timestamp;
+
+use super::restored::UNKNOWN_EPOCH;
+use crate::view::View;
+
+/// Checks that the replaced database cannot keep acknowledging commits out of the controller's reach. That would take its
+/// primary and, if it is synchronous, one standby.
+///
+/// # Errors
+/// The reason and its remedy.
+pub fn check_activation(view: &View, dc: &DcId) -> Result<(), String> {
+    let (spec, status) = (&view.unit.spec, &view.unit.status);
+    if status.epoch == UNKNOWN_EPOCH {
+        return Err("the unit's epoch is unknown until its replicas have reported".to_owned());
+    }
+    if view.fresh(dc).is_none() {
+        return Err(format!("the agent in {dc} is not reporting"));
+    }
+    let missing: Vec<_> = spec.replicas.iter().filter(|dc| view.fresh(dc).is_none()).collect();
+    let needs_standby =
+        spec.durability == Durability::Synchronous && status.claims.iter().all(|it| it.set.required_acks > 0);
+    // Gateways forward nothing to an initializing unit.
+    if status.phase != Phase::Initializing
+        && missing.contains(&&status.home)
+        && (missing.len() > 1 || !needs_standby)
+    {
+        return Err(format!(
+            "the replicas in {} are unreachable and may still be serving; restore the connection or force a promotion first",
+            join(missing)
+        ));
+    }
+    Ok(())
+}
+
+/// The status under which the home `dc` promotes `copy`, whose data is on `timeline`, and all other replicas clone it.
+pub fn activate(unit: &Unit, copy: &str, dc: &DcId, timeline: u32, now: Timestamp) -> UnitStatus {
+    // The promotion creates timeline `epoch + 1`, which must be new to the copy.
+    let epoch = unit.status.epoch.next().max(Epoch(timeline.into()));
+    let mut status = unit.spec.initial_status(now);
+    for claim in &mut status.claims {
+        (claim.epoch, claim.primary) = (epoch, dc.clone());
+    }
+    UnitStatus {
+        epoch,
+        home: dc.clone(),
+        placement: unit.status.placement.clone(),
+        version: unit.status.version.clone(),
+        activation: Some(Activation { epoch, copy: copy.to_owned(), dc: dc.clone(), at: now }),
+        reason: format!("the copy {copy} replaces the database"),
+        ..status
+    }
+}

@@ -1,0 +1,31 @@
+//! Decides whether a standby can be restarted without blocking commits.
+
+use dujiang_api::DcId;
+use dujiang_api::unit::Phase;
+
+use crate::view::{View, streaming_of};
+
+/// Checks that the standby in `dc` can be restarted: it is not streaming anyway, or every other standby is streaming and
+/// has joined the sync set. If no other standby can acknowledge commits, they wait for the restart.
+///
+/// # Errors
+/// The condition to wait for.
+pub fn check_standby_restart(view: &View, dc: &DcId) -> Result<(), String> {
+    let (spec, status) = (&view.unit.spec, &view.unit.status);
+    let standbys = view.home_standbys().filter(|_| status.phase == Phase::Serving && status.home != *dc);
+    let streaming = streaming_of(standbys.ok_or_else(|| format!("{} is not serving", status.home))?);
+    if !streaming.contains(dc) {
+        return Ok(());
+    }
+    for other in spec.replicas.iter().filter(|other| *other != dc && **other != status.home) {
+        if !streaming.contains(other) {
+            return Err(format!("the standby in {other} is not streaming"));
+        }
+        let is_excluded =
+            status.claims.iter().any(|it| it.set.required_acks > 0 && !it.set.members.contains(other));
+        if is_excluded && view.may_acknowledge(other) {
+            return Err(format!("the standby in {other} has not joined the sync set"));
+        }
+    }
+    Ok(())
+}

@@ -1,0 +1,146 @@
+//! Executes the control plane's commands on a replica.
+
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use dujiang_api::unit::{Phase, Unit};
+use dujiang_database::command::Command;
+use dujiang_database::report::{DatabaseCopy, VERIFICATION_COPY};
+use dujiang_database::series::{BackupType, RecoveryTarget};
+use dujiang_postgres::PostgresError;
+use dujiang_postgres::backup::{Archiver, CopyServer, Repository, delete_copy};
+use dujiang_service::lock;
+use serde_json::{Value, json};
+use tokio::time::{Instant, timeout};
+
+use super::state::Maintenance;
+
+/// The lifetime of a user's database credentials.
+const COPY_UPTIME: Duration = Duration::from_secs(3 * 3600);
+/// Allows for the agent's watch to lag behind the control plane.
+const ARCHIVER_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Maintenance {
+    pub(super) async fn execute(&self, command: Command) -> Result<Value, PostgresError> {
+        Ok(match command {
+            Command::Archive => {
+                let archiver = self.archiver().await?;
+                let error = archiver.archive(true).await.err().map(|error| error.chain());
+                json!((archiver.status(), error))
+            }
+            Command::Backup { full } => {
+                let kind = if full { BackupType::Full } else { BackupType::Differential };
+                json!(self.archiver().await?.back_up(kind).await?)
+            }
+            Command::ListSeries => json!(self.repository()?.list_series().await?),
+            Command::Restore { copy, series, target, operation } => {
+                let restored = self.repository()?.restore(&copy, &operation, &series, &target).await?;
+                self.refresh_copies().await;
+                json!(restored)
+            }
+            Command::Verify { series } => {
+                self.delete(VERIFICATION_COPY).await?;
+                let result = self.verify(&series).await;
+                self.delete(VERIFICATION_COPY).await?;
+                json!(result?)
+            }
+            Command::MarkVerified { backup } => json!(self.archiver().await?.mark_verified(&backup).await?),
+            Command::OpenCopy { copy } => json!(self.open(&copy).await?.endpoint()),
+            Command::DeleteCopy { copy, only_incomplete: true }
+                if lock(&self.copies).iter().any(|it| it.name == copy) =>
+            {
+                Value::Null
+            }
+            Command::DeleteCopy { copy: name, .. } => {
+                self.cancel_jobs(|command| match command {
+                    Command::Restore { copy, .. } | Command::OpenCopy { copy } => *copy == name,
+                    Command::Verify { .. } => name == VERIFICATION_COPY,
+                    _ => false,
+                })
+                .await;
+                json!(self.delete(&name).await?)
+            }
+            Command::ListActivity { copy: None, since } => json!(self.replica.activity(since).await?),
+            Command::ListActivity { copy: Some(copy), since } => {
+                json!(self.open(&copy).await?.replica().activity(since).await?)
+            }
+            Command::ListSessions => json!(self.replica.client_sessions().await?),
+            Command::CancelSession { pid, terminate } => {
+                json!(self.replica.cancel_session(pid, terminate).await?)
+            }
+            Command::ListVersions => json!(self.versions().await),
+            Command::Restart => {
+                if let Some(version) = self.current_unit()?.version()
+                    && !self.versions().await.iter().any(|installed| installed == version)
+                {
+                    return Err(PostgresError::Missing(format!("PostgreSQL {version} is not installed")));
+                }
+                json!(self.restart.store(true, Ordering::Relaxed))
+            }
+        })
+    }
+
+    fn current_unit(&self) -> Result<Arc<Unit>, PostgresError> {
+        let unit = self.unit(&self.resources.borrow());
+        unit.ok_or_else(|| PostgresError::State("the agent has no current record of the unit".to_owned()))
+    }
+
+    async fn versions(&self) -> Vec<String> {
+        self.replica.settings().installation.alternatives().await.into_keys().collect()
+    }
+
+    fn repository(&self) -> Result<Repository, PostgresError> {
+        let unit = self.current_unit()?;
+        let name = unit.spec.repository();
+        let spec = self.resources.borrow().repositories.get(name).map(|repository| repository.spec.clone());
+        let spec =
+            spec.ok_or_else(|| PostgresError::Missing(format!("BackupRepository {name} does not exist")))?;
+        Ok(Repository::new(self.replica.clone(), spec))
+    }
+
+    async fn archiver(&self) -> Result<Arc<Archiver>, PostgresError> {
+        let mut archiver = self.archiver.subscribe();
+        let found = timeout(ARCHIVER_TIMEOUT, archiver.wait_for(Option::is_some)).await;
+        found.ok().and_then(|found| found.ok()?.clone()).ok_or_else(|| {
+            PostgresError::State("the replica is not a serving primary with a backup repository".to_owned())
+        })
+    }
+
+    async fn verify(&self, series: &str) -> Result<DatabaseCopy, PostgresError> {
+        let copy = self.repository()?.restore(VERIFICATION_COPY, "", series, &RecoveryTarget::Latest).await?;
+        let application =
+            self.resources.borrow().applications.get(&self.replica.settings().application).cloned();
+        if let Some(query) =
+            application.as_ref().and_then(|it| it.spec.hooks.as_ref()?.restore_check.as_ref())
+        {
+            self.open(VERIFICATION_COPY).await?.replica().run_check(query).await?;
+        }
+        Ok(copy)
+    }
+
+    async fn open(&self, name: &str) -> Result<Arc<CopyServer>, PostgresError> {
+        let _lock = self.copy_lock.lock().await;
+        let running = lock(&self.servers).get(name).map(|(server, _)| server.clone());
+        let server = match running {
+            Some(server) if server.renew().await.is_ok() => server,
+            _ => Arc::new(CopyServer::start(self.replica.settings(), name).await?),
+        };
+        lock(&self.servers).insert(name.to_owned(), (server.clone(), Instant::now() + COPY_UPTIME));
+        self.refresh_copies().await;
+        Ok(server)
+    }
+
+    async fn delete(&self, name: &str) -> Result<(), PostgresError> {
+        let _lock = self.copy_lock.lock().await;
+        let status = &self.current_unit()?.status;
+        if status.phase == Phase::Initializing && status.activation.as_ref().is_some_and(|it| it.copy == name)
+        {
+            return Err(PostgresError::State(format!("{name} is being activated")));
+        }
+        lock(&self.servers).remove(name);
+        delete_copy(self.replica.settings(), name).await?;
+        self.refresh_copies().await;
+        Ok(())
+    }
+}

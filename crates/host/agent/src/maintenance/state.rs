@@ -1,0 +1,85 @@
+//! The state that a replica's maintenance tasks and jobs share.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Mutex};
+
+use dujiang_api::unit::Unit;
+use dujiang_api::{HostId, UnitId};
+use dujiang_database::command::{Command, JobState};
+use dujiang_database::report::{DatabaseCopy, DatabaseReport};
+use dujiang_postgres::Replica;
+use dujiang_postgres::backup::{Archiver, CopyServer};
+use dujiang_service::lock;
+use tokio::sync::watch;
+use tokio::task::JoinHandle;
+use tokio::time::Instant;
+
+use crate::cache::ResourceCache;
+
+/// The maintenance of one open replica.
+#[derive(Debug)]
+pub(crate) struct Maintenance {
+    pub(super) replica: Arc<Replica>,
+    pub(super) resources: watch::Receiver<ResourceCache>,
+    /// `None` before the first inspection.
+    pub(super) inspection: Mutex<Option<DatabaseReport>>,
+    /// Set while the replica is a serving primary with a repository.
+    pub(super) archiver: watch::Sender<Option<Arc<Archiver>>>,
+    pub(super) copies: Mutex<Vec<DatabaseCopy>>,
+    /// The running copies by name, each with the time at which it is stopped.
+    pub(super) servers: Mutex<BTreeMap<String, (Arc<CopyServer>, Instant)>>,
+    /// Serializes starting and deleting copies.
+    pub(super) copy_lock: tokio::sync::Mutex<()>,
+    pub(super) jobs: Mutex<BTreeMap<String, Job>>,
+    pub(super) restart: AtomicBool,
+}
+
+/// A command that is running, or whose outcome has not been delivered.
+#[derive(Debug)]
+pub(super) struct Job {
+    pub(super) command: Command,
+    pub(super) task: JoinHandle<()>,
+    pub(super) state: watch::Receiver<JobState>,
+    pub(super) polled_at: Instant,
+}
+
+impl Maintenance {
+    pub(crate) fn new(replica: Arc<Replica>, resources: watch::Receiver<ResourceCache>) -> Self {
+        Self {
+            replica,
+            resources,
+            inspection: Mutex::default(),
+            archiver: watch::Sender::default(),
+            copies: Mutex::default(),
+            servers: Mutex::default(),
+            copy_lock: tokio::sync::Mutex::default(),
+            jobs: Mutex::default(),
+            restart: AtomicBool::default(),
+        }
+    }
+
+    pub(super) fn name(&self) -> &UnitId {
+        &self.replica.settings().unit
+    }
+
+    /// The unit, once the cache is synced and while the replica belongs to it.
+    pub(super) fn unit(&self, resources: &ResourceCache) -> Option<Arc<Unit>> {
+        let host = HostId::from(&self.replica.settings().member);
+        let is_current =
+            |unit: &&Arc<Unit>| resources.synced && !unit.status.supersedes(self.replica.state().epoch_seen);
+        resources.unit_on(self.name(), &host).filter(is_current).cloned()
+    }
+
+    /// The latest report, without any I/O. `None` before the first inspection.
+    pub(crate) fn report(&self) -> Option<DatabaseReport> {
+        let inspection = lock(&self.inspection).clone()?;
+        let backups = self.archiver.borrow().as_ref().map(|archiver| archiver.status());
+        Some(DatabaseReport { backups, copies: lock(&self.copies).clone(), ..inspection })
+    }
+
+    /// Whether a restart was requested. The request is dropped unless the replica `may_restart` now.
+    pub(crate) fn is_restart_due(&self, may_restart: bool) -> bool {
+        self.restart.fetch_and(may_restart, Ordering::Relaxed) && may_restart
+    }
+}

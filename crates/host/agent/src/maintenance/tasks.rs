@@ -1,0 +1,186 @@
+//! The periodic maintenance of a replica: applying parameters, archiving WAL, scheduled backups and the leases of copies.
+
+use std::convert::Infallible;
+use std::future::pending;
+use std::sync::Arc;
+use std::time::Duration;
+
+use dujiang_api::Epoch;
+use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::unit::Phase;
+use dujiang_postgres::backup::{Archiver, Repository, drop_archive_slot, list_copies};
+use dujiang_service::lock;
+use futures_util::future::join_all;
+use tokio::task::spawn_blocking;
+use tokio::time::{Instant, sleep, timeout};
+
+use super::state::Maintenance;
+use crate::cache::ResourceCache;
+
+const INSPECTION_INTERVAL: Duration = Duration::from_secs(60);
+/// The interval while PostgreSQL does not respond.
+const INSPECTION_RETRY: Duration = Duration::from_secs(1);
+/// How often complete segments are archived. The first round waits as long, so that it does not compete with a cutover.
+const ARCHIVE_INTERVAL: Duration = Duration::from_secs(2);
+const ARCHIVE_RETRY: Duration = Duration::from_secs(10);
+/// How often the backup schedule is checked, and how long after a promotion at the earliest.
+const SCHEDULE_INTERVAL: Duration = Duration::from_secs(60);
+const BACKUP_RETRY: Duration = Duration::from_secs(600);
+/// A third of a copy's lease.
+const RENEWAL_INTERVAL: Duration = Duration::from_secs(10);
+
+/// What a serving primary archives to. Any change needs a new [`Archiver`].
+#[derive(Debug, Clone, PartialEq)]
+struct Assignment {
+    epoch: Epoch,
+    repository: Option<BackupRepositorySpec>,
+}
+
+impl Maintenance {
+    /// Runs until it is aborted.
+    pub(crate) async fn run(self: Arc<Self>) {
+        tokio::join!(self.inspect_periodically(), self.archive_while_primary(), self.renew_copies());
+    }
+
+    /// Cancels all jobs and stops the running copies.
+    pub(crate) async fn close(&self) {
+        self.archiver.send_replace(None);
+        self.cancel_jobs(|_| true).await;
+        let servers = std::mem::take(&mut *lock(&self.servers));
+        // A copy that fails to stop is stopped by its guard.
+        join_all(servers.values().map(|(server, _)| server.replica().stop_now())).await;
+    }
+
+    async fn inspect_periodically(&self) {
+        let mut resources = self.resources.clone();
+        self.refresh_copies().await;
+        loop {
+            let unit = self.unit(&resources.borrow_and_update());
+            let mut pause = INSPECTION_RETRY;
+            if let Some(unit) = &unit {
+                match self.replica.apply_parameters(unit).await {
+                    Ok(report) => {
+                        pause = if report.version.is_some() { INSPECTION_INTERVAL } else { pause };
+                        *lock(&self.inspection) = Some(report);
+                    }
+                    Err(error) => {
+                        tracing::debug!(unit = %self.name(), error = error.chain(), "cannot inspect the database");
+                    }
+                }
+            }
+            // An inspection during a cutover would only prolong it.
+            let revision = unit.map(|unit| unit.metadata.revision);
+            let is_changed = |resources: &ResourceCache| {
+                self.unit(resources).is_some_and(|it| {
+                    Some(it.metadata.revision) != revision && it.status.phase == Phase::Serving
+                })
+            };
+            if matches!(timeout(pause, resources.wait_for(is_changed)).await, Ok(Err(_))) {
+                return;
+            }
+        }
+    }
+
+    pub(super) async fn refresh_copies(&self) {
+        let settings = self.replica.settings().clone();
+        match spawn_blocking(move || list_copies(&settings)).await {
+            Ok(Ok(copies)) => *lock(&self.copies) = copies,
+            Ok(Err(error)) => {
+                tracing::warn!(unit = %self.name(), error = error.chain(), "cannot list the copies");
+            }
+            Err(_) => {}
+        }
+    }
+
+    fn assignment(&self, resources: &ResourceCache) -> Option<Assignment> {
+        let unit = self.unit(resources)?;
+        let status = &unit.status;
+        (status.phase == Phase::Serving && status.home == self.replica.settings().dc).then(|| Assignment {
+            epoch: status.epoch,
+            repository: resources.repositories.get(unit.spec.repository()).map(|it| it.spec.clone()),
+        })
+    }
+
+    async fn archive_while_primary(&self) {
+        let mut resources = self.resources.clone();
+        loop {
+            let assignment = self.assignment(&resources.borrow_and_update());
+            let changed = async { resources.wait_for(|it| self.assignment(it) != assignment).await.is_ok() };
+            let is_open = tokio::select! {
+                is_open = changed => is_open,
+                never = self.archive(assignment.clone()) => match never {},
+            };
+            self.archiver.send_replace(None);
+            if !is_open {
+                return;
+            }
+        }
+    }
+
+    async fn archive(&self, assignment: Option<Assignment>) -> Infallible {
+        let Some(Assignment { repository, .. }) = assignment else { return pending().await };
+        let Some(spec) = repository else {
+            sleep(ARCHIVE_INTERVAL).await;
+            while drop_archive_slot(&self.replica).await.is_err() {
+                sleep(ARCHIVE_RETRY).await;
+            }
+            return pending().await;
+        };
+        let schedule = spec.schedule;
+        let archiver = Arc::new(Archiver::new(Repository::new(self.replica.clone(), spec)));
+        self.archiver.send_replace(Some(archiver.clone()));
+        let archive_wal = async {
+            let mut flush_at = Instant::now();
+            loop {
+                sleep(ARCHIVE_INTERVAL).await;
+                let (now, previous) = (Instant::now(), archiver.status().error);
+                match archiver.archive(now >= flush_at).await {
+                    Ok(_) if now >= flush_at => {
+                        flush_at = now + Duration::from_secs(schedule.archive_timeout_s.into());
+                    }
+                    Ok(_) => {}
+                    Err(error) => {
+                        if archiver.status().error != previous {
+                            tracing::warn!(unit = %self.name(), error = error.chain(), "cannot archive WAL");
+                        }
+                        sleep(ARCHIVE_RETRY).await;
+                    }
+                }
+            }
+        };
+        let take_backups = async {
+            loop {
+                sleep(SCHEDULE_INTERVAL).await;
+                match archiver.back_up_if_due().await {
+                    Ok(None) => {}
+                    Ok(Some(backup)) => {
+                        tracing::info!(unit = %self.name(), backup = backup.label, "backup completed");
+                    }
+                    Err(error) => {
+                        tracing::warn!(unit = %self.name(), error = error.chain(), "the scheduled backup failed");
+                        sleep(BACKUP_RETRY).await;
+                    }
+                }
+            }
+        };
+        tokio::select! {
+            never = archive_wal => never,
+            never = take_backups => never,
+        }
+    }
+
+    /// A copy that is no longer renewed is stopped by its guard.
+    async fn renew_copies(&self) {
+        loop {
+            sleep(RENEWAL_INTERVAL).await;
+            lock(&self.servers).retain(|_, (_, until)| Instant::now() < *until);
+            let servers = lock(&self.servers).clone();
+            for (name, (server, _)) in servers {
+                if let Err(error) = server.renew().await {
+                    tracing::warn!(unit = %self.name(), copy = name, error = error.chain(), "cannot renew a copy's lease");
+                }
+            }
+            self.expire_jobs();
+        }
+    }
+}

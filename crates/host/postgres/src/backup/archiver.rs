@@ -1,0 +1,280 @@
+//! Archives a primary's WAL and takes its backups.
+//!
+//! The position to resume from is read from the repository, so a new primary archives whatever its predecessor left. A
+//! replication slot retains the WAL meanwhile. If PostgreSQL has removed it nevertheless, the gap is recorded in the
+//! repository before archiving continues.
+
+use std::sync::Mutex;
+
+use dujiang_api::{Lsn, Position};
+use dujiang_database::report::BackupStatus;
+use dujiang_database::series::{Backup, BackupType, Series};
+use dujiang_service::process::Priority;
+use dujiang_service::{files, lock};
+use jiff::Timestamp;
+
+use super::copies::ACTIVATED_FILE;
+use super::info::{GAP, VERIFIED};
+use super::pgbackrest::{LONG_TIMEOUT, Repository, display};
+use crate::error::{PostgresError, file_error};
+use crate::primary::CHECKPOINT_TIMEOUT;
+use crate::replica::Replica;
+use crate::sql::{Session, field};
+use crate::wal::{self, History, SEGMENT_BYTES};
+
+/// No host's slot has this name, because host names start with a letter.
+const SLOT: &str = "_archive";
+/// The slot advances at least this often while a backlog is archived.
+const SEGMENTS_PER_ADVANCE: u64 = 64;
+
+/// The writer of one series. It is valid for one epoch of a primary.
+#[derive(Debug)]
+pub struct Archiver {
+    repository: Repository,
+    /// `None` before the first round and after a failed one.
+    cursor: tokio::sync::Mutex<Option<Cursor>>,
+    /// Held from the start of a backup until it is restorable.
+    backup: tokio::sync::Mutex<()>,
+    /// Held by every command that rewrites pgBackRest's list of backups.
+    catalog: tokio::sync::Mutex<()>,
+    progress: Mutex<ArchiveProgress>,
+}
+
+#[derive(Debug)]
+struct Cursor {
+    session: Session,
+    stanza: String,
+    history: History,
+    /// Number of the first segment that is not archived.
+    next: u64,
+    /// The timeline whose history file was pushed last.
+    announced: u32,
+}
+
+#[derive(Debug, Default)]
+struct ArchiveProgress {
+    series: Option<Series>,
+    /// A time that an archived commit follows.
+    until: Option<Timestamp>,
+    archive_error: Option<String>,
+    backup_error: Option<String>,
+}
+
+impl Archiver {
+    /// Does not access the database or the repository yet.
+    pub fn new(repository: Repository) -> Self {
+        Self {
+            repository,
+            cursor: tokio::sync::Mutex::default(),
+            backup: tokio::sync::Mutex::default(),
+            catalog: tokio::sync::Mutex::default(),
+            progress: Mutex::default(),
+        }
+    }
+
+    /// The state as of the last command.
+    pub fn status(&self) -> BackupStatus {
+        let progress = lock(&self.progress);
+        let newest = progress.series.as_ref().and_then(|series| series.backups.last());
+        let damage = newest.filter(|backup| backup.has_checksum_errors).map(|backup| {
+            format!(
+                "backup {} contains damaged pages; move the unit, then rebuild this replica",
+                backup.label
+            )
+        });
+        BackupStatus {
+            series: progress.series.clone(),
+            windows: progress.series.as_ref().map(|it| it.windows(progress.until)).unwrap_or_default(),
+            error: progress.archive_error.clone().or_else(|| progress.backup_error.clone()).or(damage),
+        }
+    }
+
+    /// Archives all complete segments. With `flush`, it first completes the current one, which makes the present restorable.
+    /// Returns the name of the series.
+    pub async fn archive(&self, flush: bool) -> Result<String, PostgresError> {
+        let mut slot = self.cursor.lock().await;
+        let result = async {
+            let mut cursor = match slot.take() {
+                Some(cursor) => cursor,
+                None => self.connect().await?,
+            };
+            let until = if flush { Some(switch_segment(&cursor.session).await?) } else { None };
+            self.push_segments(&mut cursor).await?;
+            if flush {
+                let series = self.repository.series(&cursor.stanza).await?;
+                let mut progress = lock(&self.progress);
+                (progress.series, progress.until) = (Some(series), until);
+            }
+            Ok(slot.insert(cursor).stanza.clone())
+        };
+        let result: Result<_, PostgresError> = result.await;
+        lock(&self.progress).archive_error =
+            result.as_ref().err().map(|error| format!("cannot archive WAL: {}", error.chain()));
+        result
+    }
+
+    /// Takes a backup, archives its WAL and then applies the retention. Without a usable full backup, it is a full one.
+    pub async fn back_up(&self, kind: BackupType) -> Result<Backup, PostgresError> {
+        let _running = self.backup.lock().await;
+        let stanza = self.archive(true).await?;
+        let result = self.take_backup(&stanza, kind).await;
+        lock(&self.progress).backup_error =
+            result.as_ref().err().map(|error| format!("the last backup failed: {}", error.chain()));
+        result
+    }
+
+    /// Takes the backup that the schedule calls for, unless one is running or archiving fails.
+    pub async fn back_up_if_due(&self) -> Result<Option<Backup>, PostgresError> {
+        let due = {
+            let progress = lock(&self.progress);
+            let series = progress.series.as_ref().filter(|_| progress.archive_error.is_none());
+            series.and_then(|series| series.due(&self.repository.spec.schedule, Timestamp::now()))
+        };
+        match due.filter(|_| self.backup.try_lock().is_ok()) {
+            Some(kind) => self.back_up(kind).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    async fn take_backup(&self, stanza: &str, kind: BackupType) -> Result<Backup, PostgresError> {
+        let repository = &self.repository;
+        let catalog = self.catalog.lock().await;
+        let due = repository.series(stanza).await?.due(&repository.spec.schedule, Timestamp::now());
+        let kind =
+            if [Some(kind), due].contains(&Some(BackupType::Full)) { "--type=full" } else { "--type=diff" };
+        let env = repository.environment(Some(stanza))?;
+        repository.run_with(env.clone(), &["backup", kind], LONG_TIMEOUT, Priority::Rebuild).await?;
+        let label = repository.stanza(stanza).await?.newest_label().map(str::to_owned);
+        drop(catalog);
+        self.archive(true).await?;
+        let backups = self.status().series.into_iter().flat_map(|series| series.backups);
+        let backup = backups.rev().find(|backup| Some(&backup.label) == label.as_ref());
+        let backup =
+            backup.ok_or_else(|| PostgresError::State("its WAL is missing from the archive".to_owned()))?;
+        // A damaged backup must not displace an intact one.
+        if !backup.has_checksum_errors {
+            let _catalog = self.catalog.lock().await;
+            repository.run_with(env, &["expire"], LONG_TIMEOUT, Priority::Rebuild).await?;
+        }
+        self.archive(true).await.map(|_| backup)
+    }
+
+    /// Records that a test restore of a backup has just succeeded.
+    pub async fn mark_verified(&self, label: &str) -> Result<(), PostgresError> {
+        let stanza = self.archive(false).await?;
+        let catalog = self.catalog.lock().await;
+        self.repository.annotate(&stanza, label, &format!("{VERIFIED}={:.0}", Timestamp::now())).await?;
+        drop(catalog);
+        self.archive(true).await.map(drop)
+    }
+
+    /// Reserves WAL, creates the series if necessary, and finds the first segment that the archive lacks.
+    async fn connect(&self) -> Result<Cursor, PostgresError> {
+        let (repository, replica) = (&self.repository, &self.repository.replica);
+        let session = replica.new_session().await?;
+        let sql =
+            "SELECT system_identifier, pg_walfile_name(pg_current_wal_flush_lsn()) FROM pg_control_system()";
+        let row = session.row("read the WAL position", sql).await?;
+        let current = field::<String>(&row, 1).and_then(|name| wal::segment_start(&name));
+        let (system, current) = field::<i64>(&row, 0).zip(current).ok_or_else(no_position)?;
+        advance_slot(&session, 0).await?;
+        // An activated copy has the system identifier of the database that it replaced, but a history of its own.
+        let marker = replica.pgdata().join(ACTIVATED_FILE);
+        let activated =
+            files::if_exists(std::fs::read_to_string(&marker)).map_err(file_error("read", &marker))?;
+        let (stanza, pg_wal) =
+            (format!("{system}-{}", activated.as_deref().unwrap_or("0")), replica.pg_wal());
+        let history = wal::read_history(&pg_wal, current.timeline).map_err(file_error("read", &pg_wal))?;
+        let mut info = repository.stanza(&stanza).await?;
+        if info.archived().is_none() {
+            repository.run(Some(&stanza), &["stanza-create"]).await?;
+            info = repository.stanza(&stanza).await?;
+        }
+        info.check()?;
+        let resume_at = match info.archived() {
+            None => current.flushed,
+            Some(Position { timeline, .. }) if timeline > current.timeline => {
+                return Err(PostgresError::State(format!(
+                    "the archive already has the later timeline {timeline}"
+                )));
+            }
+            Some(end) if history.contains(end.timeline) => history.fork(end, &history).unwrap_or(end.flushed),
+            Some(end) => {
+                history.fork(end, &repository.history(&info, end.timeline).await?).unwrap_or(end.flushed)
+            }
+        };
+        Ok(Cursor { session, stanza, history, next: resume_at.0 / SEGMENT_BYTES, announced: 1 })
+    }
+
+    async fn push_segments(&self, cursor: &mut Cursor) -> Result<(), PostgresError> {
+        let row =
+            cursor.session.prepared_row("read the WAL position", "SELECT pg_current_wal_flush_lsn()").await?;
+        let current = field::<Lsn>(&row, 0).ok_or_else(no_position)?.0 / SEGMENT_BYTES;
+        let pg_wal = self.repository.replica.pg_wal();
+        while cursor.next < current {
+            let timeline = cursor.history.timeline_of_segment(cursor.next);
+            let file = pg_wal.join(wal::file_name(timeline, cursor.next));
+            if file.try_exists().map_err(file_error("find", &file))? {
+                // A restore targets the timeline of the last segment, so it ignores a history without segments.
+                if timeline > cursor.announced {
+                    let history = display(&pg_wal.join(format!("{timeline:08X}.history")));
+                    self.repository.run(Some(&cursor.stanza), &["archive-push", &history]).await?;
+                    cursor.announced = timeline;
+                }
+                self.repository.run(Some(&cursor.stanza), &["archive-push", &display(&file)]).await?;
+                cursor.next += 1;
+            } else {
+                self.record_gap(cursor, current).await?;
+                cursor.next = current;
+            }
+            if cursor.next == current || cursor.next.is_multiple_of(SEGMENTS_PER_ADVANCE) {
+                advance_slot(&cursor.session, cursor.next).await?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Annotates the newest backup. It expires last, so the record outlives every backup that the gap affects.
+    async fn record_gap(&self, cursor: &Cursor, resume: u64) -> Result<(), PostgresError> {
+        let (start, end) = (cursor.next * SEGMENT_BYTES, resume * SEGMENT_BYTES);
+        let unit = &self.repository.replica.settings.unit;
+        tracing::error!(%unit, start = %Lsn(start), end = %Lsn(end), "WAL was removed before it was archived");
+        let _catalog = self.catalog.lock().await;
+        if let Some(label) = self.repository.stanza(&cursor.stanza).await?.newest_label() {
+            self.repository.annotate(&cursor.stanza, label, &format!("{GAP}{start}={end}")).await?;
+        }
+        Ok(())
+    }
+}
+
+/// Stops retaining WAL for the archive, once a primary has no repository.
+pub async fn drop_archive_slot(replica: &Replica) -> Result<(), PostgresError> {
+    let sql = format!(
+        "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = '{SLOT}'"
+    );
+    replica.new_session().await?.rows("drop the archive's slot", &sql).await.map(drop)
+}
+
+fn no_position() -> PostgresError {
+    PostgresError::State("the server returned no WAL position".to_owned())
+}
+
+/// Completes the current segment, and returns a time that one of its commits follows. Recovery to a time needs such a commit.
+async fn switch_segment(session: &Session) -> Result<Timestamp, PostgresError> {
+    let row = session.row("read the clock", "SELECT (extract(epoch FROM now()) * 1e6)::bigint").await?;
+    session.rows("write the probe", "UPDATE dujiang.probe SET written_at = now()").await?;
+    session.rows_within(CHECKPOINT_TIMEOUT, "switch the WAL segment", "SELECT pg_switch_wal()").await?;
+    field(&row, 0).and_then(|us| Timestamp::from_microsecond(us).ok()).ok_or_else(no_position)
+}
+
+/// Releases the WAL before a segment. Creates the slot if it is missing or was invalidated.
+async fn advance_slot(session: &Session, segment: u64) -> Result<(), PostgresError> {
+    let (to, slot) =
+        (Lsn(segment * SEGMENT_BYTES), format!("FROM pg_replication_slots WHERE slot_name = '{SLOT}'"));
+    let sql = format!(
+        "SELECT pg_drop_replication_slot(slot_name) {slot} AND wal_status = 'lost';
+         SELECT pg_create_physical_replication_slot('{SLOT}', true) WHERE NOT EXISTS (SELECT {slot});
+         SELECT pg_replication_slot_advance(slot_name, '{to}') {slot} AND restart_lsn < '{to}'"
+    );
+    session.rows_within(CHECKPOINT_TIMEOUT, "advance the archive's slot", &sql).await.map(drop)
+}

@@ -1,0 +1,215 @@
+//! Copies of a unit's database in `copies/NAME` of a replica's directory, and their activation.
+//!
+//! A copy is complete once it has a record. It runs only on demand, as a standby without an upstream that admits the
+//! read-only role. Its guard stops it unless the agent renews its lease.
+
+use std::fs;
+use std::io::ErrorKind;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use dujiang_api::ids::check_name;
+use dujiang_api::unit::Activation;
+use dujiang_database::command::CopyEndpoint;
+use dujiang_database::report::{DatabaseCopy, REPLACED_COPY_PREFIX};
+use dujiang_service::files;
+use jiff::Timestamp;
+
+use crate::error::{PostgresError, file_error};
+use crate::replica::Replica;
+use crate::settings::{Settings, Tuning};
+use crate::sql::field;
+use crate::state::{self, State};
+use crate::{shared_memory, test_promotion};
+
+const RECORD: &str = "copy.json";
+/// A file in the data directory with the Unix time of its last activation. Clones and rewinds copy it with the data.
+pub(super) const ACTIVATED_FILE: &str = "dujiang_activated";
+/// A copy serves few sessions.
+const SHARED_BUFFERS_MB: u32 = 16;
+const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The server of a copy.
+#[derive(Debug)]
+pub struct CopyServer {
+    recovered_until: Timestamp,
+    pub(super) replica: Replica,
+}
+
+impl CopyServer {
+    /// Prepares a stopped server on a free port.
+    pub(super) async fn new(owner: &Settings, name: &str) -> Result<Self, PostgresError> {
+        let free = TcpListener::bind((owner.address.ip(), 0)).and_then(|listener| listener.local_addr());
+        let address = free.map_err(file_error("allocate a port for", Path::new(name)))?;
+        let replica = Replica::open(Settings { address, ..copy_settings(owner, name)? }).await?;
+        // The server of an earlier agent listens on another port.
+        replica.stop_now().await?;
+        Ok(Self { recovered_until: Timestamp::UNIX_EPOCH, replica })
+    }
+
+    /// Starts a complete copy, and waits until it accepts queries.
+    pub async fn start(owner: &Settings, name: &str) -> Result<Self, PostgresError> {
+        let record = list_copies(owner)?.into_iter().find(|copy| copy.name == name);
+        let record =
+            record.ok_or_else(|| PostgresError::State(format!("there is no copy {name} in {}", owner.dc)))?;
+        let mut server = Self::new(owner, name).await?;
+        server.launch(record).await.map(|_| server)
+    }
+
+    /// Starts the server, and stores `record` with the time of the last commit.
+    pub(super) async fn launch(&mut self, mut record: DatabaseCopy) -> Result<DatabaseCopy, PostgresError> {
+        self.replica.start().await?;
+        self.replica.wait_for_replay().await?;
+        let sql = "SELECT (extract(epoch FROM written_at) * 1e6)::bigint FROM dujiang.probe";
+        let session = self.replica.session().await?;
+        let rows = session.rows_within(QUERY_TIMEOUT, "read the last commit's time", sql).await?;
+        let time = rows.first().and_then(|row| Timestamp::from_microsecond(field(row, 0)?).ok());
+        self.recovered_until =
+            time.ok_or_else(|| PostgresError::State("the copy has no probe row".to_owned()))?;
+        record.recovered_until = time;
+        let path = self.replica.settings.dir.join(RECORD);
+        files::write_json(&path, &record).map_err(file_error("write", &path)).map(|()| record)
+    }
+
+    /// The copy's database.
+    pub fn replica(&self) -> &Replica {
+        &self.replica
+    }
+
+    /// Where it listens, and what it holds.
+    pub fn endpoint(&self) -> CopyEndpoint {
+        let Settings { dc, address, .. } = &self.replica.settings;
+        CopyEndpoint { dc: dc.clone(), address: *address, recovered_until: self.recovered_until }
+    }
+
+    /// Keeps the server running for another 30 seconds. Fails if it has stopped.
+    pub async fn renew(&self) -> Result<(), PostgresError> {
+        self.replica.extend_copy_lease().await?;
+        self.replica.reload_certificate().await
+    }
+
+    /// Stops the server.
+    pub async fn stop(&self) -> Result<(), PostgresError> {
+        self.replica.stop_gracefully(STOP_TIMEOUT).await
+    }
+}
+
+fn copies_dir(owner: &Settings) -> PathBuf {
+    owner.dir.join("copies")
+}
+
+fn copy_settings(owner: &Settings, name: &str) -> Result<Settings, PostgresError> {
+    check_name(name).map_err(|error| PostgresError::State(error.to_string()))?;
+    let dir = copies_dir(owner).join(name);
+    let tuning = Tuning { shared_buffers_mb: SHARED_BUFFERS_MB, ..owner.tuning };
+    Ok(Settings {
+        run: dir.join("run"),
+        log: dir.join("log"),
+        dir,
+        tuning,
+        parameters: [].into(),
+        ..owner.clone()
+    })
+}
+
+/// The complete copies beside a replica, by name. Blocks on the disk.
+pub fn list_copies(owner: &Settings) -> Result<Vec<DatabaseCopy>, PostgresError> {
+    let (dir, mut copies) = (copies_dir(owner), Vec::<DatabaseCopy>::new());
+    for entry in
+        files::if_exists(dir.read_dir()).map_err(file_error("list", &dir))?.into_iter().flatten().flatten()
+    {
+        let record = entry.path().join(RECORD);
+        if entry.path().join("pgdata").exists() {
+            copies.extend(files::read_json::<DatabaseCopy>(&record).map_err(file_error("read", &record))?);
+        }
+    }
+    copies.sort_by(|a, b| a.name.cmp(&b.name));
+    Ok(copies)
+}
+
+/// Stops and removes a copy, complete or not, if it exists.
+pub async fn delete_copy(owner: &Settings, name: &str) -> Result<(), PostgresError> {
+    let settings = copy_settings(owner, name)?;
+    let record = settings.dir.join(RECORD);
+    files::remove_file(&record).map_err(file_error("remove", &record))?;
+    test_promotion::remove_copy(settings).await
+}
+
+/// Applies an activation to a replica that is not open, unless it was applied before. The replica's data becomes the copy
+/// `replaced-EPOCH`. With `is_source`, the activated copy takes its place; otherwise the replica is left without data.
+///
+/// The epoch is persisted last, so an interrupted call is repeated.
+pub async fn install_activated_copy(
+    owner: &Settings,
+    activation: &Activation,
+    is_source: bool,
+) -> Result<(), PostgresError> {
+    let before = match State::load(&owner.dir) {
+        Err(PostgresError::File { source, .. })
+            if matches!(source.kind(), ErrorKind::InvalidData | ErrorKind::UnexpectedEof) =>
+        {
+            State::default()
+        }
+        loaded => loaded?,
+    };
+    if before.epoch_seen >= activation.epoch {
+        return Ok(());
+    }
+    Replica::open(owner.clone()).await?.stop_now().await?;
+    let (data, source) = (owner.dir.join("pgdata"), copy_settings(owner, &activation.copy)?);
+    let source_data = source.dir.join("pgdata");
+    if is_source && !source.dir.join(RECORD).exists() {
+        return Err(PostgresError::Missing(format!(
+            "the copy {} is missing; activate another",
+            activation.copy
+        )));
+    }
+    let is_installed = is_source && !source_data.exists();
+    if data.exists() && !is_installed {
+        retire(owner, &data, activation, &before)?;
+    }
+    if is_source && !is_installed {
+        Replica::open(source.clone()).await?.stop_now().await?;
+        shared_memory::release(&owner.installation, &source_data);
+        let (marker, seconds) = (source_data.join(ACTIVATED_FILE), activation.at.as_second().to_string());
+        files::write_durably(&marker, seconds.as_bytes(), files::MODE_SECRET)
+            .map_err(file_error("write", &marker))?;
+        owner.installation.chown(&marker)?;
+        rename(&source_data, &data)?;
+    }
+    State { epoch_seen: activation.epoch, ..State::default() }.write(&owner.dir.join(state::FILE))?;
+    tracing::warn!(unit = %owner.unit, epoch = %activation.epoch, copy = activation.copy, "replaced the replica's data");
+    if is_source { delete_copy(owner, &activation.copy).await } else { Ok(()) }
+}
+
+/// Turns a replica's data directory into a copy.
+fn retire(
+    owner: &Settings,
+    data: &Path,
+    activation: &Activation,
+    before: &State,
+) -> Result<(), PostgresError> {
+    let mut name = format!("{REPLACED_COPY_PREFIX}{}", activation.epoch);
+    // The name is taken if the replica has lost its state file since the activation.
+    if copies_dir(owner).join(&name).join("pgdata").exists() {
+        name = format!("{name}-{}", Timestamp::now().as_second());
+    }
+    let dir = copies_dir(owner).join(&name);
+    let timeline = u32::try_from(before.epoch_seen.next().0).unwrap_or(u32::MAX);
+    let primary_epoch = before.primary_epoch;
+    let record =
+        DatabaseCopy { name, operation: None, backup: None, recovered_until: None, timeline, primary_epoch };
+    fs::create_dir_all(&dir)
+        .and_then(|()| files::write_json(&dir.join(RECORD), &record))
+        .map_err(file_error("create", &dir))?;
+    State::default().write(&dir.join(state::FILE))?;
+    shared_memory::release(&owner.installation, data);
+    rename(data, &dir.join("pgdata"))
+}
+
+fn rename(from: &Path, to: &Path) -> Result<(), PostgresError> {
+    let sync = |path| files::sync_dir(files::parent(path));
+    fs::rename(from, to).and_then(|()| sync(to)).and_then(|()| sync(from)).map_err(file_error("move", from))
+}

@@ -1,0 +1,192 @@
+//! The output of `pgbackrest info --output=json`, and its conversion to a [`Series`].
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use dujiang_api::{Lsn, Position};
+use dujiang_database::series::{Backup, BackupType, Series, later_gaps};
+use jiff::Timestamp;
+use serde::Deserialize;
+
+use crate::error::PostgresError;
+use crate::wal::{self, History};
+
+/// The annotation with the time of a successful test restore.
+pub(super) const VERIFIED: &str = "verified";
+/// Prefix of the annotation `gap-START=END`, which records WAL that is missing from the archive, in bytes.
+pub(super) const GAP: &str = "gap-";
+
+const STATUS_NO_STANZA: u32 = 1;
+const STATUS_ERROR: u32 = 99;
+
+#[derive(Debug, Deserialize)]
+pub(super) struct Stanza {
+    pub(super) name: String,
+    archive: Vec<ArchiveInfo>,
+    backup: Vec<BackupInfo>,
+    db: Vec<DatabaseInfo>,
+    repo: Vec<RepositoryInfo>,
+}
+
+#[derive(Debug, Deserialize)]
+struct ArchiveInfo {
+    id: String,
+    min: Option<String>,
+    max: Option<String>,
+}
+
+#[derive(Debug, Deserialize)]
+struct DatabaseInfo {
+    version: String,
+}
+
+#[derive(Debug, Deserialize)]
+struct RepositoryInfo {
+    status: Status,
+}
+
+#[derive(Debug, Deserialize)]
+struct Status {
+    code: u32,
+    message: String,
+}
+
+#[derive(Debug, Deserialize)]
+struct BackupInfo {
+    label: String,
+    #[serde(rename = "type")]
+    kind: String,
+    #[serde(default)]
+    annotation: BTreeMap<String, String>,
+    archive: Bounds<String>,
+    lsn: Bounds<Lsn>,
+    timestamp: Bounds<i64>,
+    #[serde(default)]
+    error: bool,
+    info: Sizes,
+}
+
+#[derive(Debug, Deserialize)]
+struct Bounds<T> {
+    start: T,
+    stop: T,
+}
+
+#[derive(Debug, Deserialize)]
+struct Sizes {
+    size: u64,
+    repository: StoredSize,
+}
+
+#[derive(Debug, Deserialize)]
+struct StoredSize {
+    delta: u64,
+}
+
+impl Stanza {
+    /// Fails if the stanza is missing or unreadable. `info` itself succeeds then.
+    pub(super) fn check(&self) -> Result<(), PostgresError> {
+        let error = match self.repo.first().map(|repo| &repo.status) {
+            Some(Status { code: STATUS_NO_STANZA, .. }) => {
+                format!("the repository has no series {}", self.name)
+            }
+            // The message quotes the undecrypted file.
+            Some(Status { code: STATUS_ERROR, message })
+                if message.starts_with("[FormatError]") || message.starts_with("[CryptoError]") =>
+            {
+                format!(
+                    "cannot decrypt the series {}: it is damaged, or was written with another platform secret",
+                    self.name
+                )
+            }
+            Some(Status { code: STATUS_ERROR, message }) => {
+                message.lines().take(2).collect::<Vec<_>>().join(" ")
+            }
+            _ => return Ok(()),
+        };
+        Err(PostgresError::State(error))
+    }
+
+    /// The directory of its WAL within the repository.
+    pub(super) fn archive_path(&self) -> String {
+        format!("archive/{}/{}", self.name, self.archive.last().map_or("", |archive| &archive.id))
+    }
+
+    /// The end of the last archived segment.
+    pub(super) fn archived(&self) -> Option<Position> {
+        let start = wal::segment_start(self.archive.last()?.max.as_ref()?)?;
+        Some(Position { flushed: Lsn(start.flushed.0 + wal::SEGMENT_BYTES), ..start })
+    }
+
+    /// The label of the newest backup, whether or not it is restorable.
+    pub(super) fn newest_label(&self) -> Option<&str> {
+        Some(&self.backup.last()?.label)
+    }
+
+    /// Keeps the backups that lie on `history`, which must be that of the archive's end, and whose own WAL is archived.
+    pub(super) fn to_series(&self, history: &History) -> Series {
+        let gap = |(key, end): (&String, &String)| {
+            Some(Lsn(key.strip_prefix(GAP)?.parse().ok()?)..Lsn(end.parse().ok()?))
+        };
+        let gaps: Vec<Range<Lsn>> =
+            self.backup.iter().flat_map(|it| &it.annotation).filter_map(gap).collect();
+        let convert = |info: &BackupInfo| {
+            let first = wal::segment_start(self.archive.last()?.min.as_ref()?)?;
+            let timeline = wal::segment_start(&info.archive.stop)?.timeline;
+            let own = History { timeline, ancestors: Vec::new() };
+            let is_restorable = first.flushed <= info.lsn.start
+                && info.lsn.stop <= self.archived()?.flushed
+                && history.fork(Position { timeline, flushed: info.lsn.stop }, &own).is_none();
+            is_restorable.then_some(Backup {
+                label: info.label.clone(),
+                kind: if info.kind == "full" { BackupType::Full } else { BackupType::Differential },
+                started_at: Timestamp::from_second(info.timestamp.start).ok()?,
+                finished_at: Timestamp::from_second(info.timestamp.stop.checked_add(1)?).ok()?,
+                bytes: info.info.size,
+                stored_bytes: info.info.repository.delta,
+                has_checksum_errors: info.error,
+                verified_at: info.annotation.get(VERIFIED).and_then(|time| time.parse().ok()),
+                later_gaps: later_gaps(&(info.lsn.start..info.lsn.stop), &gaps)?,
+            })
+        };
+        Series {
+            name: self.name.clone(),
+            major_version: self.db.last().map(|db| db.version.clone()).unwrap_or_default(),
+            backups: self.backup.iter().filter_map(convert).collect(),
+            archived: self.archived(),
+            error: None,
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn omits_backups_that_cannot_be_restored() {
+        let name = |timeline: u32, segment: u64| wal::file_name(timeline, segment);
+        let backup = |label: &str, timeline, segment: u64| {
+            let at = |offset| Lsn(segment * wal::SEGMENT_BYTES + offset);
+            json!({"label": label, "type": "full", "archive": {"start": name(timeline, segment), "stop": name(timeline, segment)},
+                "lsn": {"start": at(40), "stop": at(256)}, "timestamp": {"start": 1, "stop": 2},
+                "info": {"size": 9, "repository": {"delta": 3}}})
+        };
+        let backups = [
+            backup("before the archive", 2, 4),
+            backup("on the parent timeline", 2, 6),
+            backup("past the switchpoint", 2, 9),
+            backup("on an abandoned timeline", 3, 9),
+            backup("current", 4, 12),
+            backup("not archived yet", 4, 13),
+        ];
+        let stanza = json!({"name": "s", "archive": [{"id": "15-1", "min": name(2, 5), "max": name(4, 12)}], "backup": backups,
+            "db": [{"version": "15"}], "repo": []});
+        let history = History { timeline: 4, ancestors: vec![(1, Lsn(1)), (2, Lsn(8 * wal::SEGMENT_BYTES))] };
+        let series = serde_json::from_value::<Stanza>(stanza).unwrap().to_series(&history);
+        let labels: Vec<_> = series.backups.iter().map(|backup| backup.label.as_str()).collect();
+        assert_eq!(labels, ["on the parent timeline", "current"]);
+    }
+}

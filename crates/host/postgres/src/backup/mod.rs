@@ -1,0 +1,14 @@
+//! Backups, WAL archiving and restores with pgBackRest.
+//!
+//! The agent archives WAL itself, and `archive_mode` stays off: PostgreSQL would wait for its archiver before a shutdown,
+//! so an unreachable repository could delay a move (ADR 0062).
+
+mod archiver;
+mod copies;
+mod info;
+mod pgbackrest;
+mod restore;
+
+pub use archiver::{Archiver, drop_archive_slot};
+pub use copies::{CopyServer, delete_copy, install_activated_copy, list_copies};
+pub use pgbackrest::Repository;

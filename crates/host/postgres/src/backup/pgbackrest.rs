@@ -1,0 +1,234 @@
+//! Runs pgBackRest on one unit's part of a repository. All options are passed in the environment, so no secret is on disk
+//! or in a command line.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use dujiang_api::backup::{BackupRepositorySpec, S3Storage};
+use dujiang_api::protocol::Secret;
+use dujiang_database::series::Series;
+use dujiang_service::process::Priority;
+use serde::Deserialize;
+use tokio::sync::Semaphore;
+use tokio::task::spawn_blocking;
+use tokio::time::timeout;
+
+use super::info::Stanza;
+use crate::error::{PostgresError, file_error};
+use crate::installation::Invocation;
+use crate::replica::Replica;
+use crate::settings::ROLE_REPLICATION;
+use crate::wal::History;
+
+/// Overrides the program's path. PostgreSQL 17 and later need a newer release than that of Debian 12.
+const ENV_PROGRAM: &str = "DUJIANG_PGBACKREST";
+const PROGRAM: &str = "/usr/bin/pgbackrest";
+const DIRECTORY_TIMEOUT: Duration = Duration::from_secs(10);
+/// For commands that transfer at most one WAL segment.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(90);
+/// Bounds a stalled backup or restore without interrupting a large one.
+pub(super) const LONG_TIMEOUT: Duration = Duration::from_secs(24 * 3600);
+
+const OPTIONS: &[(&str, &str)] = &[
+    // The agent waits for the archive instead.
+    ("PGBACKREST_ARCHIVE_CHECK", "n"),
+    ("PGBACKREST_COMPRESS_TYPE", "zst"),
+    // Older backups must outlive a new one until its WAL is archived.
+    ("PGBACKREST_EXPIRE_AUTO", "n"),
+    ("PGBACKREST_IO_TIMEOUT", "10"),
+    ("PGBACKREST_LOG_LEVEL_CONSOLE", "off"),
+    ("PGBACKREST_LOG_LEVEL_FILE", "off"),
+    ("PGBACKREST_LOG_LEVEL_STDERR", "error"),
+    ("PGBACKREST_PG1_DATABASE", "postgres"),
+    ("PGBACKREST_PG1_USER", ROLE_REPLICATION),
+    ("PGBACKREST_REPO1_BUNDLE", "y"),
+    ("PGBACKREST_REPO1_CIPHER_TYPE", "aes-256-cbc"),
+    ("PGBACKREST_START_FAST", "y"),
+    ("PGCHANNELBINDING", "require"),
+    ("PGOPTIONS", "-c statement_timeout=0 -c lock_timeout=0"),
+    ("PGSSLMODE", "verify-full"),
+];
+
+pub(super) type Environment = BTreeMap<&'static str, String>;
+
+/// A replica's access to its unit's backups.
+#[derive(Debug, Clone)]
+pub struct Repository {
+    pub(super) replica: Arc<Replica>,
+    pub(super) spec: BackupRepositorySpec,
+}
+
+/// Content of [`S3Storage::credentials_file`].
+#[derive(Deserialize)]
+struct S3Credentials {
+    access_key: String,
+    secret_key: Secret,
+}
+
+impl Repository {
+    /// Does not access the repository yet.
+    pub fn new(replica: Arc<Replica>, spec: BackupRepositorySpec) -> Self {
+        Self { replica, spec }
+    }
+
+    /// Every series of the unit, including those of earlier databases. An unreadable one has an `error`.
+    pub async fn list_series(&self) -> Result<Vec<Series>, PostgresError> {
+        let mut all = Vec::new();
+        for stanza in self.info(None).await? {
+            let failed = |error: PostgresError| Series {
+                name: stanza.name.clone(),
+                error: Some(error.chain()),
+                ..Series::default()
+            };
+            all.push(self.resolve(&stanza).await.unwrap_or_else(failed));
+        }
+        Ok(all)
+    }
+
+    pub(super) async fn series(&self, name: &str) -> Result<Series, PostgresError> {
+        self.resolve(&self.stanza(name).await?).await
+    }
+
+    async fn resolve(&self, stanza: &Stanza) -> Result<Series, PostgresError> {
+        stanza.check()?;
+        let timeline = stanza.archived().map_or(1, |end| end.timeline);
+        Ok(stanza.to_series(&self.history(stanza, timeline).await?))
+    }
+
+    pub(super) async fn stanza(&self, name: &str) -> Result<Stanza, PostgresError> {
+        let stanza = self.info(Some(name)).await?.pop();
+        stanza.ok_or_else(|| PostgresError::State(format!("the repository has no series {name}")))
+    }
+
+    async fn info(&self, stanza: Option<&str>) -> Result<Vec<Stanza>, PostgresError> {
+        let output = self.run(stanza, &["info", "--output=json"]).await?;
+        serde_json::from_str(&output)
+            .map_err(|error| PostgresError::State(format!("cannot parse the output of pgBackRest: {error}")))
+    }
+
+    /// Reads a timeline's history from the archive. `archive-get` would reject the series of another database.
+    pub(super) async fn history(&self, stanza: &Stanza, timeline: u32) -> Result<History, PostgresError> {
+        let (name, mut text) = (format!("{timeline:08X}.history"), String::new());
+        if timeline > 1 {
+            let path = format!("{}/{name}", stanza.archive_path());
+            text = self.run(None, &["repo-get", &path]).await.map_err(|error| {
+                PostgresError::State(format!("cannot read {name} from the archive: {}", error.chain()))
+            })?;
+        }
+        History::parse(timeline, &text).ok_or_else(|| PostgresError::State(format!("{name} is invalid")))
+    }
+
+    /// Sets an annotation of a backup. Fails while a backup is running.
+    pub(super) async fn annotate(&self, stanza: &str, label: &str, pair: &str) -> Result<(), PostgresError> {
+        let args = ["annotate", &format!("--set={label}"), &format!("--annotation={pair}")];
+        self.run(Some(stanza), &args).await.map(drop)
+    }
+
+    /// Runs a short command.
+    pub(super) async fn run(&self, stanza: Option<&str>, args: &[&str]) -> Result<String, PostgresError> {
+        self.run_with(self.environment(stanza)?, args, SHORT_TIMEOUT, Priority::Serving).await
+    }
+
+    pub(super) async fn run_with(
+        &self,
+        env: Environment,
+        args: &[&str],
+        timeout: Duration,
+        priority: Priority,
+    ) -> Result<String, PostgresError> {
+        let program = std::env::var(ENV_PROGRAM).unwrap_or_else(|_| PROGRAM.to_owned());
+        if !Path::new(&program).is_file() {
+            return Err(PostgresError::Missing(format!(
+                "{program} does not exist; install the package pgbackrest"
+            )));
+        }
+        if self.spec.s3.is_none() {
+            self.ensure_directory().await?;
+        }
+        let args = ["--no-config"].iter().chain(args).map(|&arg| arg.to_owned()).collect();
+        let (marker, input) = (&self.replica.tool_marker(), String::new());
+        let invocation = Invocation { program: &program, args, env, input, timeout, marker, priority };
+        self.replica.settings.installation.run(invocation).await
+    }
+
+    /// For lock files.
+    fn work_dir(&self) -> PathBuf {
+        self.replica.settings.dir.join("pgbackrest")
+    }
+
+    pub(super) fn environment(&self, stanza: Option<&str>) -> Result<Environment, PostgresError> {
+        let (settings, conf) = (&self.replica.settings, &self.replica.files);
+        let passphrase = settings.secret.backup_passphrase(&settings.unit);
+        if passphrase.is_empty() {
+            return Err(PostgresError::Missing("the host's keyring lacks the backup passphrase".to_owned()));
+        }
+        let path = self.spec.path.join(settings.unit.as_str());
+        settings.installation.create_dir(&self.work_dir())?;
+        let mut env: Environment = OPTIONS.iter().map(|&(name, value)| (name, value.to_owned())).collect();
+        env.extend(stanza.map(|name| ("PGBACKREST_STANZA", name.to_owned())));
+        env.extend([
+            ("PGBACKREST_LOCK_PATH", display(&self.work_dir())),
+            ("PGBACKREST_PG1_PATH", display(&self.replica.pgdata())),
+            ("PGBACKREST_PG1_PORT", settings.address.port().to_string()),
+            ("PGBACKREST_REPO1_CIPHER_PASS", passphrase),
+            ("PGBACKREST_REPO1_PATH", display(&path)),
+            ("PGBACKREST_REPO1_RETENTION_FULL", self.spec.schedule.retention.to_string()),
+            ("PGBACKREST_SPOOL_PATH", display(&self.work_dir())),
+            ("PGHOST", settings.address.ip().to_string()),
+            ("PGPASSWORD", settings.secret.password(&settings.unit, ROLE_REPLICATION)),
+            ("PGSSLCERT", display(&conf.identity())),
+            ("PGSSLKEY", display(&conf.identity())),
+            ("PGSSLROOTCERT", display(&conf.ca_certificate())),
+        ]);
+        env.extend(self.spec.s3.as_ref().map(s3_options).transpose()?.into_iter().flatten());
+        Ok(env)
+    }
+
+    /// Creates the unit's directory. A network file system can block a thread indefinitely, so few do this at a time.
+    async fn ensure_directory(&self) -> Result<(), PostgresError> {
+        static THREADS: Semaphore = Semaphore::const_new(4);
+        let (root, settings) = (self.spec.path.clone(), &self.replica.settings);
+        let (path, installation) = (root.join(settings.unit.as_str()), settings.installation.clone());
+        let ensure = async {
+            let permit = THREADS.acquire().await;
+            let work = move || {
+                let _permit = permit;
+                if path.is_dir() {
+                    return Ok(());
+                }
+                // Creating the parent too would hide a file system that is not mounted.
+                root.read_dir().map_err(file_error("open the repository", &root))?;
+                installation.check_reachable(&path)?;
+                installation.create_dir(&path)
+            };
+            spawn_blocking(work).await.map_err(|error| PostgresError::State(error.to_string()))?
+        };
+        timeout(DIRECTORY_TIMEOUT, ensure).await.map_err(|_| PostgresError::Timeout("open the repository"))?
+    }
+}
+
+fn s3_options(s3: &S3Storage) -> Result<Environment, PostgresError> {
+    let path = &s3.credentials_file;
+    let bytes = std::fs::read(path).map_err(file_error("read", path))?;
+    // The parser's message could quote a secret.
+    let credentials: S3Credentials = serde_json::from_slice(&bytes).map_err(|_| {
+        PostgresError::Missing(format!("{} is not JSON with access_key and secret_key", path.display()))
+    })?;
+    let mut env = Environment::from([
+        ("PGBACKREST_REPO1_TYPE", "s3".to_owned()),
+        ("PGBACKREST_REPO1_S3_BUCKET", s3.bucket.clone()),
+        ("PGBACKREST_REPO1_S3_ENDPOINT", s3.endpoint.clone()),
+        ("PGBACKREST_REPO1_S3_KEY", credentials.access_key),
+        ("PGBACKREST_REPO1_S3_KEY_SECRET", credentials.secret_key.0),
+        ("PGBACKREST_REPO1_S3_REGION", s3.region.clone()),
+        ("PGBACKREST_REPO1_S3_URI_STYLE", "path".to_owned()),
+    ]);
+    env.extend(s3.ca_file.as_deref().map(|file| ("PGBACKREST_REPO1_STORAGE_CA_FILE", display(file))));
+    Ok(env)
+}
+
+pub(super) fn display(path: &Path) -> String {
+    path.display().to_string()
+}

@@ -1,0 +1,140 @@
+//! Queries for database administrators: version and pending restarts, sessions, recent activity and the application's check.
+
+use std::time::Duration;
+
+use dujiang_api::unit::Unit;
+use dujiang_database::discard::{Activity, ActivityRecord, RecordKind};
+use dujiang_database::report::{DatabaseReport, DatabaseSession};
+use jiff::Timestamp;
+
+use crate::error::PostgresError;
+use crate::replica::Replica;
+use crate::settings::{ROLE_AGENT, ROLE_REPLICATION};
+use crate::sql::{field, flag};
+
+const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
+/// The application's check may read every table.
+const CHECK_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+/// Records of each kind that are compared one by one.
+const RECORDS_MAX: usize = 50_000;
+
+/// The SDK's tables with their key columns.
+const ACTIVITY: [(RecordKind, &str, &str); 3] = [
+    (RecordKind::Request, "public.dujiang_idempotency", "key"),
+    (RecordKind::Sent, "public.dujiang_outbox", "message"),
+    (RecordKind::Received, "public.dujiang_inbox", "key"),
+];
+
+/// The rows of `pg_stat_activity` that belong to applications and users.
+fn client_sessions() -> String {
+    format!(
+        "pg_stat_activity WHERE backend_type = 'client backend' AND usename NOT IN ('{ROLE_AGENT}', '{ROLE_REPLICATION}')"
+    )
+}
+
+impl Replica {
+    /// Applies the unit's parameters by a reload, and reports what awaits a restart. The report has no backups or copies.
+    pub async fn apply_parameters(&self, unit: &Unit) -> Result<DatabaseReport, PostgresError> {
+        let (files, installation) = (self.files.clone(), self.settings.installation.clone());
+        let parameters = unit.spec.parameters.clone();
+        let is_changed = self.run_blocking(move |_| files.set_parameters(parameters, &installation)).await?;
+        // A stopped server reads the file when it starts.
+        if is_changed && self.current_run().is_some() {
+            self.signal_reload().inspect_err(|_| self.files.drift().needs_reload = true)?;
+        }
+        let mut report = DatabaseReport { revision: unit.metadata.revision, ..DatabaseReport::default() };
+        // A new session inherits the result of the reload from the postmaster.
+        if let Ok(session) = self.new_session().await {
+            let sql = "SELECT split_part(current_setting('server_version'), ' ', 1), pg_database_size(current_database())";
+            let row = session.rows_within(QUERY_TIMEOUT, "read the version", sql).await?.pop();
+            (report.version, report.bytes) =
+                row.map(|row| (field(&row, 0), field(&row, 1))).unwrap_or_default();
+            let sql = format!(
+                "SELECT name FROM pg_settings WHERE pending_restart
+                 OR name = 'shared_buffers' AND pg_size_bytes(current_setting(name)) <> {}::bigint << 20 ORDER BY name",
+                unit.spec.buffers_mb
+            );
+            let rows = session.rows("list pending restarts", &sql).await?;
+            report.pending_restart = rows.iter().filter_map(|row| field(row, 0)).collect();
+        }
+        // Without a specified version, a package update on the host is what awaits the restart.
+        let installed = self.settings.installation.version().await?;
+        if report.version.as_ref().unwrap_or(&installed) != unit.version().unwrap_or(&installed) {
+            report.pending_restart.push("version".to_owned());
+        }
+        Ok(report)
+    }
+
+    /// The sessions of applications and users, oldest transaction first.
+    pub async fn client_sessions(&self) -> Result<Vec<DatabaseSession>, PostgresError> {
+        let sql = format!(
+            "SELECT pid, usename, host(client_addr), state, (extract(epoch FROM now() - xact_start) * 1000)::bigint,
+                wait_event_type || ':' || wait_event, array_to_string(pg_blocking_pids(pid), ' '), query
+             FROM {} ORDER BY xact_start, pid",
+            client_sessions()
+        );
+        let rows = self.new_session().await?.rows("list the sessions", &sql).await?;
+        let session = |row| {
+            let blockers: String = field(row, 6)?;
+            Some(DatabaseSession {
+                pid: field(row, 0)?,
+                user: field(row, 1)?,
+                client: field(row, 2),
+                state: field(row, 3),
+                transaction_ms: field(row, 4),
+                wait_event: field(row, 5),
+                blocked_by: blockers.split(' ').filter_map(|pid| pid.parse().ok()).collect(),
+                query: field(row, 7)?,
+            })
+        };
+        Ok(rows.iter().filter_map(session).collect())
+    }
+
+    /// Cancels the statement of one of the [`Self::client_sessions`], or terminates the session.
+    pub async fn cancel_session(&self, pid: i32, terminate: bool) -> Result<(), PostgresError> {
+        let function = if terminate { "pg_terminate_backend" } else { "pg_cancel_backend" };
+        let sql = format!("SELECT {function}(pid) FROM {} AND pid = {pid}", client_sessions());
+        if self.new_session().await?.rows("cancel a session", &sql).await?.is_empty() {
+            return Err(PostgresError::State(format!("no client session has the process ID {pid}")));
+        }
+        Ok(())
+    }
+
+    /// The requests and messages that the SDK has recorded since a time.
+    pub async fn activity(&self, since: Timestamp) -> Result<Activity, PostgresError> {
+        let (session, mut activity) = (self.new_session().await?, Activity::default());
+        for (kind, table, key) in ACTIVITY {
+            if !flag(
+                &session.row("find a table", &format!("SELECT to_regclass('{table}') IS NOT NULL")).await?,
+                0,
+            ) {
+                continue;
+            }
+            let sql = format!(
+                "SELECT {key}, count(*) OVER () FROM {table} WHERE created_at >= '{since}' ORDER BY created_at LIMIT {RECORDS_MAX}"
+            );
+            let rows = session.application_rows(QUERY_TIMEOUT, "list recent activity", 2, &sql).await?;
+            activity.counts.insert(kind, rows.first().and_then(|row| field(row, 1)).unwrap_or_default());
+            activity
+                .records
+                .extend(rows.iter().filter_map(|row| Some(ActivityRecord { kind, id: field(row, 0)? })));
+        }
+        Ok(activity)
+    }
+
+    /// Runs an application's query, with its privileges, and fails if it returns rows. The error omits them, because it is
+    /// shown to users who may not read the data.
+    pub async fn run_check(&self, query: &str) -> Result<(), PostgresError> {
+        let sql =
+            format!("SELECT count(*) FROM ({}\n) AS violations", query.trim_end().trim_end_matches(';'));
+        let session = self.new_session().await?;
+        let rows = session.application_rows(CHECK_TIMEOUT, "run the application's check", 1, &sql).await?;
+        match rows.first().and_then(|row| field::<u64>(row, 0)) {
+            Some(0) => Ok(()),
+            count => Err(PostgresError::State(format!(
+                "the application's restore_check returned {} rows",
+                count.unwrap_or_default()
+            ))),
+        }
+    }
+}

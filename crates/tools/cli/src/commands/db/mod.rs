@@ -1,0 +1,149 @@
+//! `dujiang db`: maintenance of the units' databases.
+
+mod list;
+mod psql;
+mod rebuild;
+mod restore;
+mod selection;
+
+use dujiang_api::UnitId;
+use dujiang_api::operation::OperationSpec;
+use dujiang_database::operation::{CancelSession, DatabaseChange, DeleteCopy, FleetJob};
+use dujiang_devcluster::Failure;
+
+use self::list::UnitArgs;
+use self::selection::Selection;
+use crate::context::Context;
+use crate::format::parse_pair;
+use crate::operations::{self, StartOptions};
+use crate::output::Format;
+
+/// Back up, restore, query, configure or upgrade databases
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Examples:
+  dujiang db list
+  dujiang db psql unit-1
+  dujiang db restore unit-1 --to 2026-12-26T09:30:00+08:00
+  dujiang db upgrade --all --to 18.6")]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// List every unit's version, size, backups and pending restarts
+    #[command(after_help = "Example:\n  dujiang db list")]
+    List {
+        /// Output format
+        #[arg(short, long, value_enum, default_value_t)]
+        output: Format,
+    },
+    Psql(psql::Args),
+    /// List the client sessions of a primary, and which of them block others
+    #[command(after_help = "Example:\n  dujiang db sessions unit-1")]
+    Sessions(UnitArgs),
+    /// Cancel a session's statement
+    #[command(after_help = "Example:\n  dujiang db cancel unit-1 48213 --terminate")]
+    Cancel {
+        /// The unit
+        unit: UnitId,
+        /// The process ID from `dujiang db sessions`
+        pid: i32,
+        /// Also close the session, which releases its locks
+        #[arg(long)]
+        terminate: bool,
+        #[command(flatten)]
+        options: StartOptions,
+    },
+    /// Take a backup now
+    #[command(after_help = "Examples:\n  dujiang db backup unit-1\n  dujiang db backup --all --full")]
+    Backup {
+        /// Take a full backup even if a differential one is possible
+        #[arg(long)]
+        full: bool,
+        #[command(flatten)]
+        selection: Selection,
+    },
+    /// List the backups in a unit's repository
+    #[command(after_help = "Example:\n  dujiang db backups unit-1")]
+    Backups(UnitArgs),
+    /// Restore the newest backup into a temporary copy, and run the application's check on it
+    #[command(after_help = "Example:\n  dujiang db verify unit-1")]
+    Verify(Selection),
+    Restore(restore::RestoreArgs),
+    /// List a unit's restored and replaced databases
+    #[command(after_help = "Example:\n  dujiang db copies unit-1")]
+    Copies(UnitArgs),
+    Activate(restore::ActivateArgs),
+    /// Delete a copy; replaced data needs approval
+    #[command(after_help = "Example:\n  dujiang db delete-copy unit-1 before-incident")]
+    DeleteCopy {
+        /// The unit
+        unit: UnitId,
+        /// The copy
+        copy: String,
+        #[command(flatten)]
+        options: StartOptions,
+    },
+    /// Change PostgreSQL parameters, by a reload or a rolling restart
+    #[command(after_help = "Example:\n  dujiang db configure unit-1 --set work_mem=8MB --reset jit")]
+    Configure {
+        /// Set a parameter; repeatable
+        #[arg(long, value_name = "NAME=VALUE", value_parser = parse_pair, required_unless_present = "reset")]
+        set: Vec<(String, String)>,
+        /// Return a parameter to its default; repeatable
+        #[arg(long, value_name = "NAME")]
+        reset: Vec<String>,
+        #[command(flatten)]
+        selection: Selection,
+    },
+    /// Restart the replicas that have pending settings or an updated package, standbys first
+    #[command(after_help = "Example:\n  dujiang db restart --all")]
+    Restart(Selection),
+    /// Switch to another release of the same major version, standbys first
+    #[command(after_help = "Example:\n  dujiang db upgrade -l tier=silver --to 18.6")]
+    Upgrade {
+        /// The release, which must be installed on the hosts
+        #[arg(long, value_name = "VERSION")]
+        to: String,
+        #[command(flatten)]
+        selection: Selection,
+    },
+    Rebuild(rebuild::Args),
+}
+
+/// Runs the command.
+pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    let update = |selection: &Selection, change| selection.start(FleetJob::Update(change), context);
+    match &args.command {
+        Command::List { output } => list::databases(*output, context),
+        Command::Psql(args) => psql::run(args, context),
+        Command::Sessions(args) => list::sessions(args, context),
+        Command::Cancel { unit, pid, terminate, options } => {
+            let params = CancelSession { database: unit.clone(), pid: *pid, terminate: *terminate };
+            operations::start(&OperationSpec::new(&params), options, context)
+        }
+        Command::Backup { full, selection } => {
+            selection.start(if *full { FleetJob::FullBackup } else { FleetJob::Backup }, context)
+        }
+        Command::Backups(args) => list::backups(args, context),
+        Command::Verify(selection) => selection.start(FleetJob::Verify, context),
+        Command::Restore(args) => restore::restore(args, context),
+        Command::Copies(args) => list::copies(args, context),
+        Command::Activate(args) => restore::activate(args, context),
+        Command::DeleteCopy { unit, copy, options } => {
+            let params = DeleteCopy { database: unit.clone(), copy: copy.clone() };
+            operations::start(&OperationSpec::new(&params), options, context)
+        }
+        Command::Configure { set, reset, selection } => update(
+            selection,
+            DatabaseChange { version: None, set: set.iter().cloned().collect(), reset: reset.clone() },
+        ),
+        Command::Restart(selection) => update(selection, DatabaseChange::default()),
+        Command::Upgrade { to, selection } => {
+            update(selection, DatabaseChange { version: Some(to.clone()), ..DatabaseChange::default() })
+        }
+        Command::Rebuild(args) => rebuild::run(args, context),
+    }
+}
