@@ -114,10 +114,11 @@ pub(crate) struct RequestGuard {
 
 impl Drop for RequestGuard {
     fn drop(&mut self) {
-        lock(&self.context.in_flight).retain(|key, count| {
-            *count -= usize::from(*key == self.key);
-            *count > 0
-        });
+        let mut in_flight = lock(&self.context.in_flight);
+        match in_flight.get_mut(&self.key) {
+            Some(count) if *count > 1 => *count -= 1,
+            _ => drop(in_flight.remove(&self.key)),
+        }
     }
 }
 
