@@ -38,5 +38,5 @@ pub use agent::{run, witness};
 pub use error::AgentError;
 pub use join::{JoinError, join};
 pub use losses::loss_manifests;
-pub use member::{ETCD, peer_url};
+pub use member::{ETCD, client_url, peer_url};
 pub use options::{IdentityDir, Options};

@@ -35,7 +35,8 @@ pub fn peer_url(host: IpAddr) -> String {
     format!("https://{}", SocketAddr::new(host, HostSpec::PORT_ETCD_PEER))
 }
 
-fn client_url(host: IpAddr) -> String {
+/// The URL at which a host's etcd member serves clients.
+pub fn client_url(host: IpAddr) -> String {
     format!("https://{}", SocketAddr::new(host, HostSpec::PORT_ETCD))
 }
 

@@ -26,7 +26,7 @@ const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(15);
 /// How often the host is searched for a missing PostgreSQL version.
 const MISSING_RETRY: Duration = Duration::from_secs(10);
 
-/// Spawns the task. It ends when the host shuts down, or the replica leaves it or must be opened anew. With a `missing`
+/// Spawns the task. It ends when the host shuts down, or the replica leaves it or must be reopened. With a `missing`
 /// installation it only reports that error for a while.
 pub(crate) fn spawn(
     settings: Settings,

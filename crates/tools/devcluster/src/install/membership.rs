@@ -7,9 +7,8 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::Path;
 use std::time::Duration;
 
-use dujiang_agent::peer_url;
+use dujiang_agent::{client_url, peer_url};
 use dujiang_api::DcId;
-use dujiang_api::host::HostSpec;
 use dujiang_pki::EtcdFiles;
 use serde::Deserialize;
 use tokio::time::{Instant, sleep};
@@ -51,8 +50,7 @@ pub(super) struct Cluster {
 impl Cluster {
     pub(super) fn new(config: &HostConfig, identity: &Path) -> Result<Self, Failure> {
         let others = config.members.iter().filter(|(dc, _)| **dc != config.spec.dc);
-        let urls =
-            others.map(|(_, address)| format!("https://{}", SocketAddr::new(*address, HostSpec::PORT_ETCD)));
+        let urls = others.map(|(_, address)| client_url(*address));
         Ok(Self {
             dc: config.spec.dc.clone(),
             address: config.spec.address,
