@@ -62,6 +62,7 @@ applications:
         SELECT format('the balance of %s differs from its entries', account) FROM public.accounts
         LEFT JOIN (SELECT account, sum(amount_minor) FROM public.entries GROUP BY account) AS booked USING (account)
         WHERE balance_minor <> coalesce(sum, 0)
+      split: { prepare: public.prepare_split, cleanup: public.clean_up_split }
       token:
         scopes: [accounts:read, accounts:open, customers:write, payments:write, cash:write, credit:write, corrections:write, holds:write, business-day:write, ledger:read]
         claims: { principal_type: channel, member: "0000" }

@@ -172,14 +172,15 @@ def units(args):
 
 
 class Bank(Dujiang):
-    """A platform with one or two bank units."""
+    """A platform with one or two bank units, or with `example` the example's three. Only the first is loaded then."""
 
-    def __init__(self, second=False, buffers_mb=BUFFERS_MB):
+    def __init__(self, second=False, buffers_mb=BUFFERS_MB, example=False):
         super().__init__()
         manifest = (HERE / "manifest.yaml").read_text().replace(f"buffers_mb: {BUFFERS_MB}", f"buffers_mb: {buffers_mb}")
         if second:
             manifest = manifest.replace("slots: [0-16383]", "slots: [0-8191]") + SECOND_UNIT
-        self._manifest.write_text(manifest)
+        if not example:
+            self._manifest.write_text(manifest)
         self._homes = ["chengdu-1", "chengdu-2"][: 1 + second]
         self.settings = {}
 
@@ -198,7 +199,7 @@ class Bank(Dujiang):
         found = dict(re.findall(r"^(\w+) = '(.*)'$", conf, re.MULTILINE))
         self.settings = {name: found[name] for name in SETTINGS}
 
-    def seed(self, accounts):
+    def seed(self, accounts, settle=True):
         """Seeds up to `accounts` accounts and stores their numbers."""
         for home in self._homes:
             directory = self.data / "dc" / home
@@ -206,7 +207,8 @@ class Bank(Dujiang):
                        "--units", directory / "units.json", "--identity", directory / "identity" / "application-bank.pem"]
             with open(self._numbers(home), "ab") as numbers:
                 subprocess.run(command, check=True, stdout=numbers)
-        self._settle()
+        if settle:
+            self._settle()
         # Warm up past the full-page writes that follow a checkpoint.
         self.load("bulk", 8, WARMING_S)
 

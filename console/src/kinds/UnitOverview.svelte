@@ -3,6 +3,7 @@
   import { live } from '../api/live.svelte';
   import { session } from '../api/session.svelte';
   import UnitBackups from '../components/databases/UnitBackups.svelte';
+  import UnitMaintenance from '../components/databases/UnitMaintenance.svelte';
   import EventTimeline from '../components/operations/EventTimeline.svelte';
   import RelatedOperations from '../components/operations/RelatedOperations.svelte';
   import DatabaseTable from '../components/resources/DatabaseTable.svelte';
@@ -29,7 +30,7 @@
   <NoticeList notices={notices.filter(({ subject }) => 'unit' in subject || 'units' in subject)} />
   <Topology status={live.status} units={[name]} />
   <Section title={t().nav.databases}><DatabaseTable items={databasesOf(view)} /></Section>
-  {#if session.can('databases.list')}<UnitBackups unit={name} />{/if}
+  {#if session.can('databases.list')}<UnitMaintenance unit={view.unit} /><UnitBackups unit={name} />{/if}
   <MetricPanels panels={panelsOf.unit(name)} />
   {#if latest}
     <Section title={operationTitle(latest)} href={pathTo('operations', latest.metadata.name)}><EventTimeline operation={latest} /></Section>

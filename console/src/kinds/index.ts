@@ -20,6 +20,7 @@ import HostActions from './HostActions.svelte';
 import HostOverview from './HostOverview.svelte';
 import InvoiceOverview from './InvoiceOverview.svelte';
 import MachineActions from './MachineActions.svelte';
+import MigrationSetOverview from './MigrationSetOverview.svelte';
 import SnapshotActions from './SnapshotActions.svelte';
 import UnitActions from './UnitActions.svelte';
 import UnitOverview from './UnitOverview.svelte';
@@ -123,6 +124,7 @@ export const DOCUMENT_EXTENSIONS: Record<string, { Actions?: DocumentComponent; 
   apis: { Actions: ApiActions, Overview: ApiOverview },
   hosts: { Actions: HostActions, Overview: HostOverview },
   machines: { Actions: MachineActions },
+  migrationsets: { Overview: MigrationSetOverview },
   snapshots: { Actions: SnapshotActions },
   invoices: { Overview: InvoiceOverview },
 };

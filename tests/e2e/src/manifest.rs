@@ -62,6 +62,7 @@ pub(crate) fn manifest(networks: &Networks, lists: Option<&[&str]>) -> String {
       - {{ prefix: /v1/members/, key: {{ in: segment, form: hash }} }}
       - {{ prefix: /, key: {{ in: none }} }}
     hooks:
+      split: {{ prepare: public.prepare_split, cleanup: public.clean_up_split }}
       workload: [dujiang-bank-tools, hook, workload]
       checker: [dujiang-bank-tools, hook, checker]
       loss_decoder: [dujiang-bank-tools, hook, loss-decoder]

@@ -4,6 +4,8 @@
 //! time. A seed determines all network, disk, clock and process faults. Decisions come from the production
 //! state machine; only its IO and PostgreSQL are modelled. Invariants are checked against global state after
 //! every event.
+//!
+//! [`transfer`] is a separate, coarser model of two units, in which a failover is one event.
 
 pub mod actions;
 pub mod client;
@@ -24,6 +26,7 @@ pub mod run;
 pub mod state;
 pub mod topology;
 pub mod trace;
+pub mod transfer;
 pub mod world;
 
 pub use options::{InjectedBug, Options, Scenario};

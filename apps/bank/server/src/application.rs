@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::Router;
 use dujiang_sdk::{
-    Application, Claims, Failure, Message, MessageOutcome, Migration, Transaction, Unit, UnitContext,
+    Application, Claims, Code, Failure, Message, MessageOutcome, Migration, Transaction, Unit, UnitContext,
 };
 use jiff::civil::{Date, Time};
 use prometheus_client::registry::Registry;
@@ -15,6 +15,7 @@ use crate::api::state::ApiState;
 use crate::catalog::changes::{self, CATALOG_MESSAGE};
 use crate::clearing::adapter::ClearingConfig;
 use crate::common::broadcast::log_rejection;
+use crate::common::{input, split};
 use crate::jobs::end_of_day::metrics::Metrics;
 use crate::jobs::end_of_day::runner;
 use crate::jobs::{clearing, gl_aggregation, hold_expiry};
@@ -92,13 +93,18 @@ impl Application for Bank {
     }
 
     async fn receive(&self, tx: &Transaction, unit: &Unit, message: &Message) -> Result<(), Failure> {
-        match message.kind.as_str() {
-            CATALOG_MESSAGE => changes::receive(tx, message).await,
-            EXCHANGE_RATE_MESSAGE => rates::receive(tx, message).await,
-            STAFF_MESSAGE => staff::receive(tx, message).await,
-            RECALL_MESSAGE => recalls::receive(tx, message).await,
-            _ => cross_unit::receive(tx, unit, message).await,
+        // After a split, a stale route can lead to the unit that has only an outdated copy of the account.
+        if input::account(&message.to).is_ok_and(|to| !unit.owns(to.slot())) {
+            return Err(Failure::not_executed(Code::UnitMoved, "the account belongs to another unit"));
         }
+        match message.kind.as_str() {
+            CATALOG_MESSAGE => changes::receive(tx, message).await?,
+            EXCHANGE_RATE_MESSAGE => rates::receive(tx, message).await?,
+            STAFF_MESSAGE => staff::receive(tx, message).await?,
+            RECALL_MESSAGE => return recalls::receive(tx, message).await,
+            _ => return cross_unit::receive(tx, message).await,
+        }
+        split::forward_broadcast(tx, message).await
     }
 
     async fn settle(
@@ -118,6 +124,7 @@ impl Application for Bank {
     }
 
     async fn background(&self, unit: UnitContext) {
+        split::wait_for_cleanup(&unit).await;
         let clearing = async {
             if let Some(config) = &self.api.clearing {
                 clearing::run(unit.clone(), config).await;

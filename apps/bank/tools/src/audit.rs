@@ -37,28 +37,34 @@ struct Coverage {
 }
 
 /// Audits the primaries in `homes`. A unit that cannot be audited is a violation.
-pub(crate) async fn run(environment: &Environment, homes: &BTreeSet<&DcId>) -> Findings {
-    let (mut audits, mut errors) = (BTreeMap::new(), Vec::new());
+pub async fn run(environment: &Environment, homes: &BTreeSet<&DcId>) -> Findings {
+    let (mut audits, mut error) = (BTreeMap::new(), String::new());
+    let missing = |audits: &BTreeMap<String, UnitAudit>| {
+        let is_audited =
+            |unit: &&UnitId| audits.keys().any(|family| family.split('+').any(|name| name == unit.as_str()));
+        environment.units.keys().filter(|unit| !is_audited(unit)).collect::<Vec<_>>()
+    };
     for _ in 0..ATTEMPTS {
-        errors.clear();
-        for dc in homes {
-            match audit(environment, dc).await {
-                Ok(units) => audits.extend(units),
-                Err(error) => errors.push(format!("{dc}: {error}")),
+        match audit(environment, homes).await {
+            Ok((families, messages)) => {
+                (audits, error) = (audits.into_iter().chain(families).collect(), messages);
             }
+            Err(cause) => error = cause.to_string(),
         }
-        if environment.units.keys().all(|unit| audits.contains_key(unit)) {
+        if missing(&audits).is_empty() {
             break;
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    let mut violations = Vec::new();
-    for unit in environment.units.keys() {
-        let describe = |Finding { rule, at, detail }: &Finding| format!("{unit}: {rule} at {at}: {detail}");
-        match audits.get(unit) {
-            Some(audit) => violations.extend(audit.findings.iter().map(describe)),
-            None => violations.push(format!("{unit} was not audited: {}", errors.join("; "))),
-        }
+    let mut violations: Vec<_> =
+        missing(&audits).iter().map(|unit| format!("{unit} was not audited: {error}")).collect();
+    for (units, audit) in &audits {
+        violations.extend(
+            audit
+                .findings
+                .iter()
+                .map(|Finding { rule, at, detail }| format!("{units}: {rule} at {at}: {detail}")),
+        );
     }
     let measurements = vec![
         count("entries audited", audits.values().map(|audit| audit.coverage.entries).sum(), "entries"),
@@ -67,16 +73,25 @@ pub(crate) async fn run(environment: &Environment, homes: &BTreeSet<&DcId>) -> F
     Findings { violations, measurements, ..Findings::default() }
 }
 
-async fn audit(environment: &Environment, dc: &DcId) -> Result<BTreeMap<UnitId, UnitAudit>, String> {
-    let dir = tempfile::tempdir().map_err(|error| error.to_string())?;
-    let mut command = Command::new(&environment.command);
+/// The audits by family of units, and the auditor's error messages.
+async fn audit(
+    environment: &Environment,
+    homes: &BTreeSet<&DcId>,
+) -> io::Result<(BTreeMap<String, UnitAudit>, String)> {
+    let (dir, mut command) = (tempfile::tempdir()?, Command::new(&environment.command));
     command.args(["audit", "-o", "json"]);
-    for (option, path) in connection_files(environment, dc, dir.path()).map_err(|error| error.to_string())? {
-        command.arg(option).arg(path);
+    for dc in homes {
+        let dir = dir.path().join(dc.as_str());
+        std::fs::create_dir(&dir)?;
+        for (option, path) in connection_files(environment, dc, &dir)? {
+            command.arg(option).arg(path);
+        }
     }
-    let output = command.output().await.map_err(|error| error.to_string())?;
-    serde_json::from_slice(&output.stdout)
-        .map_err(|error| format!("{error}: {}", String::from_utf8_lossy(&output.stderr).trim()))
+    let output = command.output().await?;
+    Ok((
+        serde_json::from_slice(&output.stdout).unwrap_or_default(),
+        String::from_utf8_lossy(&output.stderr).trim().to_owned(),
+    ))
 }
 
 /// Writes the files with which the auditor connects to the replicas in `dc`, and returns each with its option.

@@ -1,6 +1,6 @@
 //! Test tools of the bank: a load generator, a ledger checker, and the hooks through which the platform's drills use them.
 
-mod audit;
+pub mod audit;
 mod counterparty;
 pub mod end_of_day;
 pub mod hooks;

@@ -21,7 +21,7 @@
 
   const text = $derived(t().backups);
   const items = $derived(Object.entries(databases.value ?? {}).filter(([name]) => name.includes(filter.trim())));
-  const columns = $derived([t().fields.unit, 'PostgreSQL', { numeric: text.size }, { numeric: text.lag }, text.last, text.verified, text.until, text.pendingRestart]);
+  const columns = $derived([t().fields.unit, t().maintenance.slots, 'PostgreSQL', { numeric: text.size }, { numeric: text.lag }, text.last, text.verified, text.until, text.pendingRestart]);
   const size = (bytes: number | undefined) => (bytes === undefined ? '–' : formatBytes(bytes));
 </script>
 
@@ -31,6 +31,7 @@
     {#snippet row([name, view])}
       {@const summary = summarizeDatabase(view, live.status?.units[name])}
       <td><a href={pathTo('units', name)}>{name}</a></td>
+      <td>{view.slots.join(', ') || t().maintenance.noSlots}</td>
       <td>{summary.versions.join(', ') || '–'}</td>
       <td class="number">{size(summary.bytes)}</td>
       <td class="number">{size(summary.lagBytes)}</td>

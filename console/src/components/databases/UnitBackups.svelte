@@ -3,15 +3,12 @@
   import type { DatabaseView } from '../../api/generated';
   import { get } from '../../api/http';
   import { Query } from '../../api/request.svelte';
-  import { OperationStarter } from '../../api/resources';
   import { t } from '../../i18n/index.svelte';
   import { backupStatus } from '../../model/backup';
   import { formatBytes, formatTime } from '../../model/format';
-  import { pathTo } from '../../model/routes';
-  import { navigate } from '../../router.svelte';
+  import WorkflowButton from '../cloud/WorkflowButton.svelte';
   import ActionButton from '../ui/ActionButton.svelte';
   import ErrorMessage from '../ui/ErrorMessage.svelte';
-  import FormDialog from '../ui/FormDialog.svelte';
   import Section from '../ui/Section.svelte';
   import StatusLabel from '../ui/StatusLabel.svelte';
   import Table from '../ui/Table.svelte';
@@ -21,7 +18,6 @@
   let { unit }: { unit: string } = $props();
 
   const POLL_MS = 10_000;
-  const starter = new OperationStarter();
   const databases = new Query<Record<string, DatabaseView>>();
   $effect(() => databases.poll(POLL_MS, () => get('/v1/databases')));
 
@@ -29,16 +25,10 @@
   const view = $derived(databases.value?.[unit]);
   const status = $derived(view && backupStatus(view));
   const copies = $derived(Object.entries(view?.replicas ?? {}).flatMap(([dc, report]) => report.copies.map((copy) => ({ dc, ...copy }))));
-
-  const start = async (type: string, params: object) => navigate(pathTo('operations', (await starter.start(type, { database: unit, ...params })).metadata.name));
 </script>
 
-{#snippet action(type: 'backup' | 'verify-backup' | 'activate-copy' | 'delete-copy', params: object)}
-  <ActionButton label={t().workflows[type]} permission="databases.maintain">
-    {#snippet dialog(onclose)}
-      <FormDialog title={t().workflows[type]} effects={t().effects[type]} onsubmit={() => start(type, params)} {onclose} />
-    {/snippet}
-  </ActionButton>
+{#snippet action(type: string, params: Record<string, string>)}
+  <WorkflowButton {type} params={{ database: unit, ...params }} subject={unit} permission="databases.maintain" />
 {/snippet}
 
 <Section title={text.title}>

@@ -1,5 +1,19 @@
 /** English messages: the database fleet, backups and copies. */
 export const messages = {
+  maintenance: {
+    title: 'Upgrades and scale-out',
+    version: 'PostgreSQL release',
+    slots: 'Slots',
+    noSlots: 'None',
+    awaitsFinalization: 'Awaits finalization; replicates with',
+    copying: 'Replicates with',
+    drift: 'Schema drift',
+    migration: 'Migration',
+    pending: 'Pending',
+    edited: 'Edited',
+    objects: 'Objects',
+    same: 'Same',
+  },
   backups: {
     title: 'Backups',
     fleet: 'Fleet',

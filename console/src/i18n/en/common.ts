@@ -41,6 +41,7 @@ export const messages = {
     infrastructure: 'Infrastructure',
     datacenters: 'Data centers',
     hosts: 'Hosts',
+    migrationsets: 'Schema migrations',
     backuprepositories: 'Backup repositories',
     operations: 'Operations',
     other: 'Other resources',

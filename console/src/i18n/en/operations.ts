@@ -52,6 +52,13 @@ export const messages = {
     'delete-copy': 'Delete copy',
     'cancel-session': 'Cancel session',
     'update-database': 'Update database',
+    'upgrade-database': 'Major upgrade',
+    'roll-back-upgrade': 'Roll back upgrade',
+    'finalize-upgrade': 'Finalize upgrade',
+    'split-unit': 'Split unit',
+    migrate: 'Migrate schema',
+    'rotate-credentials': 'Rotate passwords',
+    'grant-write-access': 'Grant write access',
     fleet: 'Fleet operation',
     undelete: 'Undelete',
     'restore-snapshot': 'Restore snapshot',
@@ -60,6 +67,25 @@ export const messages = {
   },
   /** Shown before a workflow is started or approved. Other workflows show their schema's description. */
   effects: {
+    'upgrade-database': [
+      'The data is copied into a new unit with this release, and compared.',
+      'Gateways hold requests briefly while the new unit takes over the slots.',
+      'The old unit follows the new one, and schema changes are rejected, until the upgrade is finalized.',
+    ],
+    'roll-back-upgrade': [
+      'The old unit is compared with the new one, and takes the slots back. No commit is lost.',
+    ],
+    'finalize-upgrade': [
+      'The unit without slots is deleted. Its files and backups are kept, but switching back is no longer possible.',
+    ],
+    'split-unit': [
+      'The data is copied into a new unit, which takes over the upper half of the slots.',
+      'Gateways hold requests briefly. The application then deletes the rows that each unit no longer owns.',
+      'A split cannot be undone.',
+    ],
+    'rotate-credentials': [
+      'The application gets a new database password. Open sessions continue.',
+    ],
     move: [
       'Gateways hold the unit’s requests, usually for less than a second.',
       'The primary completes in-flight transactions and shuts down.',

@@ -1,5 +1,19 @@
 /** Chinese messages: the database fleet, backups and copies. */
 export const messages = {
+  maintenance: {
+    title: '升级与扩容',
+    version: 'PostgreSQL 版本',
+    slots: '槽位',
+    noSlots: '无',
+    awaitsFinalization: '等待确认升级；同步对端：',
+    copying: '同步对端：',
+    drift: '表结构偏差',
+    migration: '迁移版本',
+    pending: '待执行',
+    edited: '已被修改',
+    objects: '对象',
+    same: '一致',
+  },
   backups: {
     title: '备份',
     fleet: '集群总览',

@@ -41,6 +41,7 @@ export const messages = {
     infrastructure: '基础设施',
     datacenters: '数据中心',
     hosts: '主机',
+    migrationsets: '表结构迁移',
     backuprepositories: '备份仓库',
     operations: '运维操作',
     other: '其他资源',

@@ -52,6 +52,13 @@ export const messages = {
     'delete-copy': '删除副本库',
     'cancel-session': '取消会话',
     'update-database': '变更数据库',
+    'upgrade-database': '大版本升级',
+    'roll-back-upgrade': '回退升级',
+    'finalize-upgrade': '确认升级',
+    'split-unit': '拆分单元',
+    migrate: '迁移表结构',
+    'rotate-credentials': '轮换密码',
+    'grant-write-access': '授予写权限',
     fleet: '批量操作',
     undelete: '撤销删除',
     'restore-snapshot': '回滚快照',
@@ -60,6 +67,25 @@ export const messages = {
   },
   /** Shown before a workflow is started or approved. Other workflows show their schema's description. */
   effects: {
+    'upgrade-database': [
+      '数据将复制到运行该版本的新单元，并逐行比对。',
+      '新单元接管槽位期间，网关短暂挂起请求。',
+      '确认升级之前，旧单元持续同步新单元的数据，且不允许变更表结构。',
+    ],
+    'roll-back-upgrade': [
+      '比对新旧单元后，旧单元收回槽位，不丢失任何已提交事务。',
+    ],
+    'finalize-upgrade': [
+      '删除没有槽位的单元。其文件和备份将保留，但不能再切换回去。',
+    ],
+    'split-unit': [
+      '数据将复制到新单元，由其接管后一半槽位。',
+      '网关短暂挂起请求，随后应用删除各单元不再拥有的数据。',
+      '拆分不可撤销。',
+    ],
+    'rotate-credentials': [
+      '应用将获得新的数据库密码，已有会话不受影响。',
+    ],
     move: [
       '网关暂存该单元的请求，通常不超过一秒。',
       '主库完成进行中的事务后关闭。',

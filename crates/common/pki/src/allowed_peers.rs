@@ -16,7 +16,10 @@ pub struct AllowedPeers {
 impl AllowedPeers {
     /// Every role except join tokens and database users.
     pub fn any() -> Self {
-        let all = Role::ALL.iter().copied().filter(|role| !matches!(role, Role::Joiner | Role::ReadOnly));
+        let all = Role::ALL
+            .iter()
+            .copied()
+            .filter(|role| !matches!(role, Role::Joiner | Role::ReadOnly | Role::Dba));
         Self { roles: all.collect(), dc: None, or: None }
     }
 

@@ -11,13 +11,21 @@ use dujiang_api::{AppId, UnitId};
 use ring::hmac::{self, HMAC_SHA256, Key};
 
 use crate::application_key::ApplicationKey;
-use crate::spiffe::{AGENT_DATABASE_ROLE, READ_ONLY_DATABASE_ROLE, REPLICATION_DATABASE_ROLE};
+use crate::spiffe::{
+    AGENT_DATABASE_ROLE, DBA_DATABASE_ROLE, MAINTENANCE_DATABASE_ROLE, READ_ONLY_DATABASE_ROLE,
+    REPLICATION_DATABASE_ROLE,
+};
 
 /// Messages need a separate key: otherwise the signature of the body `UNIT/ROLE` would be a database password.
 const MESSAGE_KEY_LABEL: &[u8] = b"dujiang messages between units";
 
 /// The passphrase of a unit's backups is derived like the password of this role, which does not exist.
 const BACKUP_ROLE: &str = "dujiang_backup";
+
+/// The name under which a role's password is derived and listed after `generation` rotations.
+pub fn credential_name(role: &str, generation: u32) -> String {
+    if generation == 0 { role.to_owned() } else { format!("{role}/{generation}") }
+}
 
 /// The source of passwords and message signatures. Its debug output is redacted.
 #[derive(Clone)]
@@ -64,15 +72,25 @@ impl Keyring {
         }
     }
 
-    /// This keyring, or its file's current content if it lacks the passwords of `unit`.
+    /// The current content of the keyring's file, or this keyring if that cannot be read.
     #[must_use]
-    pub fn refreshed_for(&self, unit: &UnitId) -> Self {
+    pub fn reloaded(&self) -> Self {
         match &self.passwords {
-            Passwords::Listed(_, path) if !self.covers(unit) => {
-                Self::read(path).unwrap_or_else(|_| self.clone())
-            }
-            _ => self.clone(),
+            Passwords::Listed(_, path) => Self::read(path).unwrap_or_else(|_| self.clone()),
+            Passwords::Derived(_) => self.clone(),
         }
+    }
+
+    /// The generation of the listed password of a role; 0 if it was never rotated or is not listed.
+    pub fn generation(&self, unit: &UnitId, role: &str) -> u32 {
+        let Passwords::Listed(keys, _) = &self.passwords else { return 0 };
+        let mut names = keys.passwords.get(unit).into_iter().flat_map(|roles| roles.keys());
+        names.find_map(|name| name.strip_prefix(role)?.strip_prefix('/')?.parse().ok()).unwrap_or_default()
+    }
+
+    /// The password of a role in its listed generation.
+    pub fn current_password(&self, unit: &UnitId, role: &str) -> String {
+        self.password(unit, &credential_name(role, self.generation(unit, role)))
     }
 
     /// Whether it has all passwords of a unit, as a host with a replica needs.
@@ -120,22 +138,25 @@ impl Keyring {
         application: &AppId,
         units: impl Iterator<Item = &'a UnitId>,
     ) -> HostKeys {
-        let passwords = units.map(|unit| (unit.clone(), self.password(unit, application.as_str())));
-        let passwords = passwords.filter(|(_, password)| !password.is_empty());
-        let passwords =
-            passwords.map(|(unit, password)| (unit, [(application.to_string(), Secret(password))].into()));
+        let passwords = units.filter_map(|unit| {
+            let name = credential_name(application.as_str(), self.generation(unit, application.as_str()));
+            let password = Some(self.password(unit, &name)).filter(|password| !password.is_empty())?;
+            Some((unit.clone(), [(name, Secret(password))].into()))
+        });
         HostKeys { passwords: passwords.collect(), ..self.export([]) }
     }
 
-    /// The subset for a host with replicas of these units, each given with its application.
-    pub fn export<'a>(&self, units: impl IntoIterator<Item = (&'a UnitId, &'a AppId)>) -> HostKeys {
-        let passwords = units.into_iter().map(|(unit, application)| {
+    /// The subset for a host with replicas of these units, each given with its application and password generation.
+    pub fn export<'a>(&self, units: impl IntoIterator<Item = (&'a UnitId, &'a AppId, u32)>) -> HostKeys {
+        let passwords = units.into_iter().map(|(unit, application, generation)| {
             let roles = [
                 AGENT_DATABASE_ROLE,
                 BACKUP_ROLE,
                 READ_ONLY_DATABASE_ROLE,
                 REPLICATION_DATABASE_ROLE,
-                application.as_str(),
+                MAINTENANCE_DATABASE_ROLE,
+                &credential_name(DBA_DATABASE_ROLE, generation),
+                &credential_name(application.as_str(), generation),
             ];
             (unit.clone(), roles.map(|role| (role.to_owned(), Secret(self.password(unit, role)))).into())
         });
@@ -187,13 +208,14 @@ mod tests {
         let [own, other] = ["unit-1", "unit-2"].map(|name| UnitId::new(name).unwrap());
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("keyring.json");
-        fs::write(&path, serde_json::to_vec(&master.export([(&own, &app)])).unwrap()).unwrap();
+        fs::write(&path, serde_json::to_vec(&master.export([(&own, &app, 0)])).unwrap()).unwrap();
         let host = Keyring::read(&path).unwrap();
         assert_eq!(host.password(&own, "app"), master.password(&own, "app"));
         assert_eq!(host.password(&other, "app"), "");
         assert!(master.verify(b"body", &host.sign(b"body")));
-        fs::write(&path, serde_json::to_vec(&master.export([(&other, &app)])).unwrap()).unwrap();
-        assert_eq!(host.refreshed_for(&other).password(&other, "app"), master.password(&other, "app"));
+        fs::write(&path, serde_json::to_vec(&master.export([(&other, &app, 2)])).unwrap()).unwrap();
+        assert_eq!(host.reloaded().current_password(&other, "app"), master.password(&other, "app/2"));
+        assert_eq!(host.reloaded().password(&other, "app"), "", "a rotation withdraws the old password");
     }
 
     #[test]

@@ -43,13 +43,13 @@ pub use etcd::EtcdFiles;
 pub use identity::Identity;
 pub use issuer::{TokenIssuer, read_token_file};
 pub use join_token::JoinToken;
-pub use keyring::Keyring;
+pub use keyring::{Keyring, credential_name};
 pub use listener::TlsListener;
 pub use public::{PublicAcceptor, ServerCertificate};
 pub use reload::CertificateReloader;
 pub use revocation::revoked_serial_numbers;
 pub use spiffe::{
-    AGENT_DATABASE_ROLE, READ_ONLY_DATABASE_ROLE, REPLICATION_DATABASE_ROLE, Role, STORE_COMMON_NAME,
-    SpiffeId, application_dns_name,
+    AGENT_DATABASE_ROLE, DBA_DATABASE_ROLE, MAINTENANCE_DATABASE_ROLE, READ_ONLY_DATABASE_ROLE,
+    REPLICATION_DATABASE_ROLE, Role, STORE_COMMON_NAME, SpiffeId, application_dns_name,
 };
 pub use uds::{UdsListener, accept_uds, connect_uds};

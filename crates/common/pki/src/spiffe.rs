@@ -16,6 +16,10 @@ pub const AGENT_DATABASE_ROLE: &str = "dujiang";
 pub const REPLICATION_DATABASE_ROLE: &str = "dujiang_replication";
 /// The PostgreSQL role that reads all tables and writes none, and the common name of users' database certificates.
 pub const READ_ONLY_DATABASE_ROLE: &str = "dujiang_readonly";
+/// The PostgreSQL role with which a user writes after an approval, and the common name of that certificate.
+pub const DBA_DATABASE_ROLE: &str = "dujiang_dba";
+/// The PostgreSQL role with which agents run an application's SQL, so that none of it runs as a superuser.
+pub const MAINTENANCE_DATABASE_ROLE: &str = "dujiang_maintenance";
 /// Common name that distinguishes etcd members from etcd clients.
 pub const STORE_COMMON_NAME: &str = "etcd";
 
@@ -48,6 +52,8 @@ pub enum Role {
     Joiner,
     /// A user with read-only access to databases. Only PostgreSQL accepts it.
     ReadOnly,
+    /// A user with write access to a database. Only PostgreSQL accepts it.
+    Dba,
 }
 
 impl Role {
@@ -63,6 +69,7 @@ impl Role {
         Self::Operator,
         Self::Joiner,
         Self::ReadOnly,
+        Self::Dba,
     ];
 
     /// The role's path segment in a SPIFFE ID.
@@ -78,6 +85,7 @@ impl Role {
             Self::Operator => "operator",
             Self::Joiner => "joiner",
             Self::ReadOnly => "readonly",
+            Self::Dba => "dba",
         }
     }
 }
@@ -119,6 +127,11 @@ impl SpiffeId {
     /// A user with read-only access to databases.
     pub fn read_only(platform: &PlatformId) -> Self {
         Self { role: Role::ReadOnly, ..Self::control(platform) }
+    }
+
+    /// A user with write access to a database.
+    pub fn dba(platform: &PlatformId) -> Self {
+        Self { role: Role::Dba, ..Self::control(platform) }
     }
 
     /// An operator. Fails if `name` is not a valid resource name.
@@ -177,6 +190,7 @@ impl SpiffeId {
             (Role::Agent, _) => AGENT_DATABASE_ROLE.to_owned(),
             (Role::Postgres, _) => REPLICATION_DATABASE_ROLE.to_owned(),
             (Role::ReadOnly, _) => READ_ONLY_DATABASE_ROLE.to_owned(),
+            (Role::Dba, _) => DBA_DATABASE_ROLE.to_owned(),
             (Role::Store, _) => STORE_COMMON_NAME.to_owned(),
             (Role::Application, Some(name)) => name.to_string(),
             (role, Some(name)) => format!("{role}/{name}"),
@@ -224,8 +238,8 @@ impl FromStr for SpiffeId {
         let role = *Role::ALL.iter().find(|known| known.as_str() == role).ok_or_else(invalid)?;
         let name = segments.next().map(AppId::new).transpose().map_err(|_| invalid())?;
         let needs_subject = matches!(role, Role::Application | Role::Operator | Role::Joiner);
-        let needs_dc = !matches!(role, Role::Control | Role::Operator | Role::ReadOnly);
-        let unexpected_dc = matches!(role, Role::Operator | Role::ReadOnly) && dc.is_some();
+        let needs_dc = !matches!(role, Role::Control | Role::Operator | Role::ReadOnly | Role::Dba);
+        let unexpected_dc = matches!(role, Role::Operator | Role::ReadOnly | Role::Dba) && dc.is_some();
         if segments.next().is_some()
             || needs_subject != name.is_some()
             || needs_dc && dc.is_none()

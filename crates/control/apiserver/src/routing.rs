@@ -14,7 +14,7 @@ use crate::cache::ResourceCache;
 
 /// Builds the table, with the cache's revision as its version.
 pub(crate) fn routing_table(cache: &ResourceCache) -> RoutingTable {
-    let units = cache.units.iter().map(|(name, unit)| {
+    let units = cache.units.iter().filter(|(_, unit)| !unit.spec.slots.is_empty()).map(|(name, unit)| {
         let status = &unit.status;
         UnitRoute {
             unit: name.clone(),
@@ -22,7 +22,7 @@ pub(crate) fn routing_table(cache: &ResourceCache) -> RoutingTable {
             epoch: status.epoch,
             // A unit whose home has no host yet is not serving, so the substitute is never used.
             home: status.host_in(&status.home).cloned().unwrap_or_else(|| HostId::from(&status.home)),
-            mode: if status.phase.holds() { Mode::Hold } else { Mode::Forward },
+            mode: if status.holds() { Mode::Hold } else { Mode::Forward },
             slots: unit.spec.slots.clone(),
             database: database_route(cache, unit),
         }
@@ -46,8 +46,12 @@ fn database_route(cache: &ResourceCache, unit: &Unit) -> Option<DatabaseRoute> {
     let (status, has_sidecars) = (&unit.status, !cache.applications.get(&unit.spec.application)?.spec.sdk);
     let placement = status.placement.get(&status.home)?;
     let address = cache.hosts.get(&placement.host)?.spec.socket(placement.port);
-    let is_open = matches!(status.phase, Phase::Serving | Phase::Holding { .. });
-    (has_sidecars && is_open).then(|| DatabaseRoute { dc: status.home.clone(), address })
+    let is_open = matches!(status.phase, Phase::Serving | Phase::Holding { .. }) && !status.is_fenced();
+    (has_sidecars && is_open).then(|| DatabaseRoute {
+        dc: status.home.clone(),
+        address,
+        slots: unit.spec.slots.clone(),
+    })
 }
 
 fn application_route(cache: &ResourceCache, application: &Application) -> ApplicationRoute {
@@ -119,10 +123,8 @@ fn dns_table(cache: &ResourceCache) -> Option<DnsTable> {
 pub(crate) fn next_table(current: &RoutingTable, cache: &ResourceCache) -> Option<RoutingTable> {
     let next = routing_table(cache);
     let same = RoutingTable { version: current.version, ..next.clone() } == *current;
-    let held_newer = cache
-        .units
-        .values()
-        .any(|unit| unit.status.phase.holds() && unit.metadata.revision > current.version);
+    let held_newer =
+        cache.units.values().any(|unit| unit.status.holds() && unit.metadata.revision > current.version);
     (!same || held_newer).then_some(next)
 }
 

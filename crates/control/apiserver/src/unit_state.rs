@@ -86,7 +86,7 @@ impl ObservedState {
     }
 }
 
-/// The gateways' reports about a unit, by data center. A move waits for every live gateway; otherwise only the one on
+/// The gateways' reports about a unit, by data center. A cutover waits for every live gateway; otherwise only the one on
 /// the primary's host matters.
 fn gateways(
     app: &App,
@@ -95,9 +95,11 @@ fn gateways(
     id: &UnitId,
     unit: &Unit,
 ) -> BTreeMap<DcId, Observation<GatewayReport>> {
-    let hosts: Vec<&HostId> = match unit.status.phase {
-        Phase::Holding { .. } => observed.gateways.keys().collect(),
-        _ => unit.status.host_in(&unit.status.home).into_iter().collect(),
+    let is_draining = matches!(unit.status.phase, Phase::Holding { .. }) || unit.status.handover().is_some();
+    let hosts: Vec<&HostId> = if is_draining {
+        observed.gateways.keys().collect()
+    } else {
+        unit.status.host_in(&unit.status.home).into_iter().collect()
     };
     let mut combined = BTreeMap::<DcId, Observation<GatewayReport>>::new();
     for name in hosts {

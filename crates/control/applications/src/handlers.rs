@@ -15,7 +15,7 @@ use dujiang_apiserver::body::Json;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
 use dujiang_iaas::applications::DEV_TEST;
-use dujiang_pki::{Keyring, SpiffeId};
+use dujiang_pki::{Keyring, SpiffeId, credential_name};
 use utoipa_axum::routes;
 
 use crate::admission::{application_key, zones};
@@ -69,7 +69,10 @@ async fn bind(
         bindings: Bindings {
             key: key.0,
             passwords: units()
-                .map(|(unit, _)| (unit.clone(), Secret(keyring.password(unit, &name))))
+                .map(|(id, unit)| {
+                    let role = credential_name(&name, unit.status.password_generation);
+                    (id.clone(), Secret(keyring.password(id, &role)))
+                })
                 .collect(),
             gateway: host.spec.gateway_admin_address(),
             mesh: host.spec.mesh_address(),

@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 /// Reports come from an agent's memory.
 const REPORT_TIMEOUT: Duration = Duration::from_millis(1_500);
-const CONCURRENT_REQUESTS: usize = 32;
+pub(crate) const CONCURRENT_REQUESTS: usize = 32;
 /// For a command that a request or one attempt at a step waits for.
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -97,6 +97,8 @@ pub(crate) async fn views(app: &App, units: &[Unit]) -> ApiResult<BTreeMap<UnitI
         let view = DatabaseView {
             application: unit.spec.application.clone(),
             home: unit.status.home.clone(),
+            slots: unit.spec.slots.clone(),
+            peer: unit.status.link().map(|link| link.peer.clone()),
             repository: repositories
                 .iter()
                 .map(|it| it.name().to_owned())
@@ -112,6 +114,13 @@ pub(crate) async fn views(app: &App, units: &[Unit]) -> ApiResult<BTreeMap<UnitI
 pub(crate) async fn view(app: &App, unit: &Unit) -> ApiResult<DatabaseView> {
     let view = views(app, std::slice::from_ref(unit)).await?.into_values().next();
     view.ok_or_else(|| ApiError::not_found("Unit", unit.name()))
+}
+
+/// The PostgreSQL version that the unit's primary runs.
+pub(crate) async fn running_version(app: &App, unit: &Unit) -> ApiResult<String> {
+    let mut view = view(app, unit).await?;
+    let version = view.replicas.remove(&view.home).and_then(|report| report.version);
+    version.ok_or_else(|| rejected(format!("the primary of {} does not respond", unit.name())))
 }
 
 async fn read_reports(app: &App, name: HostId) -> Option<(HostId, BTreeMap<UnitId, DatabaseReport>)> {

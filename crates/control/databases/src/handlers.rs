@@ -1,28 +1,39 @@
-//! Read access to the databases: the fleet, backups, sessions and copies.
+//! Access to the databases: the fleet, backups, sessions, copies, schemas and credentials for writing.
 
 use std::collections::BTreeMap;
 
-use axum::Json;
 use axum::extract::{Path, State};
+use axum::{Extension, Json};
 use dujiang_access::Action;
 use dujiang_api::UnitId;
-use dujiang_api::unit::UnitSpec;
+use dujiang_api::database_access::{DatabaseCredentials, DatabaseCredentialsRequest};
+use dujiang_api::migration::MigrationSetSpec;
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::protocol::Secret;
+use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_apiserver::body;
+use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::router::Routes;
 use dujiang_apiserver::state::App;
 use dujiang_database::command::{Command, CopyEndpoint, OpenCopyRequest};
 use dujiang_database::report::{DatabaseSession, DatabaseView};
+use dujiang_database::schema::{SchemaDrift, drift};
 use dujiang_database::series::Series;
+use dujiang_pki::{DBA_DATABASE_ROLE, Keyring, SpiffeId, credential_name};
+use futures_util::{StreamExt as _, stream};
 use utoipa_axum::routes;
 
-use crate::agents;
+use crate::agents::{self, CONCURRENT_REQUESTS};
+use crate::workflows::write_access;
 
 pub(crate) fn routes(routes: &mut Routes) {
     routes.add(Action::DatabasesList, routes!(list_databases));
     routes.add(Action::DatabasesList, routes!(list_backups));
     routes.add(Action::DatabasesRead, routes!(list_database_sessions));
     routes.add(Action::DatabasesRead, routes!(open_copy));
+    routes.add(Action::DatabasesList, routes!(get_schema_drift));
+    routes.add(Action::DatabasesRead, routes!(issue_write_credentials));
 }
 
 /// Lists every unit's database with its version, size, pending restarts, backups and copies.
@@ -67,4 +78,51 @@ async fn open_copy(
     let dc = dc.as_ref().or_else(|| Some(view.find_copy(&copy)?.0));
     let dc = dc.ok_or_else(|| ApiError::not_found("Copy", &copy))?;
     agents::call(&app, &unit, dc, Command::OpenCopy { copy }).await.map(Json)
+}
+
+/// Compares the schema of each of the application's units with its `MigrationSet` and with the other units.
+#[utoipa::path(get, path = "/v1/applications/{name}/schema", tag = "databases", params(("name" = String, Path,)),
+    responses((status = 200, body = BTreeMap<String, SchemaDrift>)))]
+async fn get_schema_drift(
+    State(app): State<App>,
+    Path(name): Path<String>,
+) -> ApiResult<Json<BTreeMap<UnitId, SchemaDrift>>> {
+    app.require::<ApplicationSpec>(&name).await?;
+    let desired = app.resources.get::<MigrationSetSpec>(&name).await?.map(|it| it.spec).unwrap_or_default();
+    let inspect = async |id: &UnitId, unit: &Unit| {
+        let state = agents::call(&app, unit, &unit.status.home, Command::InspectSchema).await;
+        (id.clone(), state.map_err(|error| error.0.detail))
+    };
+    let cache = app.cache();
+    let units = cache
+        .units
+        .iter()
+        .filter(|(_, it)| it.spec.application.as_str() == name && !it.spec.slots.is_empty());
+    let requests: Vec<_> = units.map(|(id, unit)| inspect(id, unit)).collect();
+    let states = stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS).collect().await;
+    Ok(Json(drift(&states, &desired.migrations)))
+}
+
+/// Issues credentials of the DBA role, until the caller's approved `grant-write-access` operation expires.
+#[utoipa::path(post, path = "/v1/units/{name}/write-credentials", tag = "databases", params(("name" = String, Path,)),
+    request_body = DatabaseCredentialsRequest, responses((status = 200, body = DatabaseCredentials)))]
+async fn issue_write_credentials(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Path(name): Path<String>,
+    body::Json(body): body::Json<DatabaseCredentialsRequest>,
+) -> ApiResult<Json<DatabaseCredentials>> {
+    let (unit, ca) = (app.require::<UnitSpec>(&name).await?, &app.trust.ca);
+    let lifetime = write_access::remaining(&app, &caller, &name).await?;
+    let certificate = ca.sign_for(&body.request, &SpiffeId::dba(ca.platform()), &[], lifetime);
+    let (id, role) = (
+        UnitId::new(name).map_err(ApiError::internal)?,
+        credential_name(DBA_DATABASE_ROLE, unit.status.password_generation),
+    );
+    let password = Secret(Keyring::new(app.trust.secret.0.as_bytes()).password(&id, &role));
+    Ok(Json(DatabaseCredentials {
+        certificate: certificate.map_err(|error| ApiError::invalid(format!("request: {error}")))?,
+        ca_certificate: ca.certificate().to_owned(),
+        passwords: [(id, password)].into(),
+    }))
 }

@@ -1,5 +1,5 @@
-//! The database service of the control plane: backups, restores, parameter changes and minor upgrades, for one unit or a
-//! fleet.
+//! The database service of the control plane: backups, restores, parameters, upgrades, migrations and splits, for one
+//! unit or a fleet.
 //!
 //! Agents do the work as jobs, which the workflows poll. Scheduled backups and WAL archiving do not depend on this service.
 

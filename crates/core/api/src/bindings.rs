@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 
 use crate::protocol::{Certificate, Secret};
 use crate::workload::JobSpec;
-use crate::{AppId, DcId, Epoch, HostId, Revision, UnitId};
+use crate::{AppId, DcId, Epoch, HostId, Revision, SlotRange, UnitId};
 
 /// The file with the [`Bindings`], which only the sidecar can read.
 pub const BINDINGS_FILE: &str = "bindings.json";
@@ -78,6 +78,8 @@ pub struct DatabaseRoute {
     /// Its address.
     #[schema(value_type = String)]
     pub address: SocketAddr,
+    /// The unit's slots, which its fence compares with its own.
+    pub slots: Vec<SlotRange>,
 }
 
 /// Identifies the content of a host's cache by the units whose home it is. The cache is emptied when this changes.

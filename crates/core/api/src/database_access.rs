@@ -1,4 +1,4 @@
-//! Short-lived, read-only access of a user to an application's databases.
+//! Short-lived, access of a user to an application's databases.
 
 use std::collections::BTreeMap;
 
@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 use crate::UnitId;
 use crate::protocol::Secret;
 
-/// Body of `POST /v1/applications/{name}/database-credentials`.
+/// Body of `POST /v1/applications/{name}/database-credentials` and `POST /v1/units/{name}/write-credentials`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DatabaseCredentialsRequest {
@@ -16,13 +16,13 @@ pub struct DatabaseCredentialsRequest {
     pub request: String,
 }
 
-/// Credentials of the read-only role. PostgreSQL requires both the certificate and a password.
+/// Credentials of the read-only or the DBA role. PostgreSQL requires both the certificate and a password.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 pub struct DatabaseCredentials {
     /// The client certificate in PEM.
     pub certificate: String,
     /// The CA certificate in PEM.
     pub ca_certificate: String,
-    /// The role's password in each of the application's units.
+    /// The role's password by unit.
     pub passwords: BTreeMap<UnitId, Secret>,
 }

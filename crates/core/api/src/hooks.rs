@@ -26,8 +26,22 @@ pub struct HooksSpec {
     /// An SQL query that a test restore runs on the restored unit. Each row, of one column, describes a violation.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub restore_check: Option<String>,
+    /// The SQL functions that a split calls. Without them, the application's units cannot be split.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub split: Option<SplitHooks>,
     /// The access token that hooks receive.
     pub token: TokenSpec,
+}
+
+/// Names of the SQL functions that run in both units of a split, each of which starts with all of the data.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct SplitHooks {
+    /// `(kept int4multirange, lost int4multirange, is_new boolean)`. It runs once while requests are held, so it must be
+    /// fast. An error in the new unit aborts the split.
+    pub prepare: String,
+    /// `() RETURNS boolean`. It deletes a batch of the rows of lost slots, and is called until it returns false.
+    pub cleanup: String,
 }
 
 impl HooksSpec {
@@ -42,6 +56,17 @@ impl HooksSpec {
         ] {
             if command.first().is_some_and(String::is_empty) {
                 errors.push(format!("{field}: the first element must name an executable"));
+            }
+        }
+        for (field, name) in
+            self.split.iter().flat_map(|it| [("prepare", &it.prepare), ("cleanup", &it.cleanup)])
+        {
+            if name.is_empty()
+                || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._".contains(&byte))
+            {
+                errors.push(format!(
+                    "split.{field}: must be the name of an SQL function, such as public.{field}"
+                ));
             }
         }
         if !self.workload.is_empty() && self.checker.is_empty() {

@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::health::RebuildRequest;
+use crate::ownership::{Handover, Ownership, ReplicationLink};
 use crate::{AppId, Condition, DcId, Epoch, HostId, OperationId, RegionId, Resource, Slot, SlotRange};
 
 /// A unit resource.
@@ -62,7 +63,7 @@ pub struct UnitSpec {
     pub home: DcId,
     /// Data centers that hold a replica, the home among them.
     pub replicas: BTreeSet<DcId>,
-    /// Slots the unit owns.
+    /// Slots the unit owns. Only the target of a transfer, or a unit that an upgrade has replaced, has none.
     pub slots: Vec<SlotRange>,
     /// Replication mode.
     pub durability: Durability,
@@ -114,6 +115,12 @@ impl Unit {
     /// The PostgreSQL version that replicas start with, if the unit specifies one.
     pub fn version(&self) -> Option<&str> {
         self.status.version.as_deref().or(self.spec.version.as_deref())
+    }
+
+    /// The generation and the slots of the primary's fence, once the unit has taken part in a transfer.
+    pub fn fenced_slots(&self) -> Option<(u64, &[SlotRange])> {
+        let generation = self.metadata.generation + self.status.ownership.as_ref()?.generation;
+        Some((generation, if self.status.is_fenced() { &[] } else { &self.spec.slots }))
     }
 }
 
@@ -306,9 +313,35 @@ pub struct UnitStatus {
     /// The last activation of a copy.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub activation: Option<Activation>,
+    /// The state of slot transfers.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub ownership: Option<Ownership>,
+    /// How often the passwords of the roles that can write were rotated.
+    #[serde(default)]
+    pub password_generation: u32,
 }
 
 impl UnitStatus {
+    /// The logical replication with another unit, if any.
+    pub fn link(&self) -> Option<&ReplicationLink> {
+        self.ownership.as_ref()?.link.as_ref()
+    }
+
+    /// The cutover of slots that is in progress, if any.
+    pub fn handover(&self) -> Option<&Handover> {
+        self.ownership.as_ref()?.handover.as_ref()
+    }
+
+    /// Whether a handover has closed the database to the application.
+    pub fn is_fenced(&self) -> bool {
+        self.handover().is_some_and(|handover| handover.is_fenced)
+    }
+
+    /// Whether gateways must hold the unit's requests.
+    pub fn holds(&self) -> bool {
+        self.phase.holds() || self.handover().is_some()
+    }
+
     /// Whether an activation has replaced the data of a replica that has seen no later epoch than this.
     pub fn supersedes(&self, epoch_seen: Epoch) -> bool {
         self.activation.as_ref().is_some_and(|activation| epoch_seen < activation.epoch)

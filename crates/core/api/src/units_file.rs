@@ -42,6 +42,9 @@ pub struct LocalUnit {
     pub database: String,
     /// PostgreSQL role to connect as.
     pub role: String,
+    /// The generation of that role's password.
+    #[serde(default)]
+    pub password_generation: u32,
     /// The unit's slots.
     pub slots: Vec<SlotRange>,
     /// True (the default) if this data center is the unit's home.
@@ -56,8 +59,8 @@ fn default_home() -> bool {
 impl LocalUnit {
     /// True if both entries can share a connection pool.
     pub fn same_database(&self, other: &Self) -> bool {
-        (&self.host, self.port, &self.database, &self.role)
-            == (&other.host, other.port, &other.database, &other.role)
+        (&self.host, self.port, &self.database, &self.role, self.password_generation)
+            == (&other.host, other.port, &other.database, &other.role, other.password_generation)
     }
 }
 

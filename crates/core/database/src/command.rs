@@ -1,6 +1,10 @@
 //! The commands that the control plane sends to the agent of a replica.
 
-use dujiang_api::DcId;
+use std::net::SocketAddr;
+
+use dujiang_api::migration::Migration;
+use dujiang_api::protocol::Secret;
+use dujiang_api::{DcId, Epoch, Revision, SlotRange};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -83,6 +87,83 @@ pub enum Command {
     ListVersions,
     /// Requests the restart of a standby with the unit's current version and settings.
     Restart,
+    /// Returns the primary's `SchemaState`.
+    InspectSchema,
+    /// Applies a migration on the primary, unless it was applied before.
+    Migrate {
+        /// The migration.
+        migration: Migration,
+        /// How long one attempt may wait for a lock, in milliseconds.
+        lock_timeout_ms: u32,
+    },
+    /// Checks that logical replication can copy everything in the primary.
+    CheckReplicable,
+    /// Runs a step of a slot transfer on the primary, once its fence and passwords match the unit's record.
+    Transfer {
+        /// The record's lowest acceptable revision.
+        revision: Revision,
+        /// The primary's epoch. No other primary may run the step.
+        epoch: Epoch,
+        /// The step.
+        step: TransferCommand,
+    },
+}
+
+/// The steps of a slot transfer that agents run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(tag = "name", rename_all = "kebab-case")]
+pub enum TransferCommand {
+    /// Does nothing more, and so proves that the record is in force.
+    Confirm,
+    /// On the source: forbids schema changes, and publishes all tables.
+    Publish,
+    /// On the target: replaces the schema by the source's, and starts to copy the data.
+    Copy(Publisher),
+    /// On the target: returns the `CopyProgress`.
+    Progress,
+    /// On the target: compares the schema and all rows with the source's, and gathers statistics. Returns the row count.
+    Compare(Publisher),
+    /// On the source: subscribes to the target, without starting to replicate.
+    PrepareReverse(Publisher),
+    /// On the target: waits until everything that the source has committed is applied.
+    CatchUp(Publisher),
+    /// On the fenced source: ends the application's sessions.
+    Seal,
+    /// On the target: applies the sealed source's last commits and sequences, and stops replicating.
+    TakeOver {
+        /// The source.
+        source: Publisher,
+        /// Identifies this cutover.
+        token: String,
+        /// For a split, the slots of the target and those of the source.
+        split: Option<[Vec<SlotRange>; 2]>,
+    },
+    /// On the former source: starts the reverse replication.
+    Follow,
+    /// After a split: calls the application's cleanup hook until it has finished.
+    CleanUp,
+}
+
+/// The primary of another unit, with the credentials to replicate from it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Publisher {
+    /// Its data center.
+    pub dc: DcId,
+    /// Where it listens.
+    pub address: SocketAddr,
+    /// The password of its replication role.
+    pub replication_password: Secret,
+    /// The password of its maintenance role.
+    pub maintenance_password: Secret,
+}
+
+/// The state of a subscription's initial copy.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub struct CopyProgress {
+    /// Tables that are copied and follow the source.
+    pub ready: u64,
+    /// All tables.
+    pub tables: u64,
 }
 
 /// The state of a job.
@@ -113,7 +194,7 @@ pub struct CopyEndpoint {
     pub dc: DcId,
     /// Where its server listens for the next three hours.
     #[schema(value_type = String)]
-    pub address: std::net::SocketAddr,
+    pub address: SocketAddr,
     /// The time of its last commit, to within a second.
     #[schema(value_type = String, format = DateTime)]
     pub recovered_until: Timestamp,

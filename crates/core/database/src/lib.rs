@@ -7,4 +7,5 @@ pub mod command;
 pub mod discard;
 pub mod operation;
 pub mod report;
+pub mod schema;
 pub mod series;

@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use dujiang_api::operation::{OperationSpec, OperationState, Target};
+use dujiang_api::parameters::major_version;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{DcId, Kind as _, UnitId, params};
+use dujiang_api::{AppId, DcId, Kind as _, Revision, SlotRange, UnitId, params};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -86,6 +87,60 @@ params! {
         #[serde(default)]
         pub change: DatabaseChange,
     }
+    /// Replaces a unit by a new one with a later major version of PostgreSQL. Until the upgrade is finalized, the old unit
+    /// follows the new one.
+    UpgradeDatabase = "upgrade-database", |p| target(&p.database), {
+        /// The unit.
+        pub database: UnitId,
+        /// The release, such as `18.6`.
+        pub version: String,
+        /// The new unit's name. Default: the unit's name with the suffix `-pgMAJOR`.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub into: Option<UnitId>,
+    }
+    /// Returns the slots of an upgraded unit to the old one, with all commits since the upgrade.
+    RollBackUpgrade = "roll-back-upgrade", |p| target(&p.database), {
+        /// Either unit of the upgrade.
+        pub database: UnitId,
+    }
+    /// Ends an upgrade or its rollback, and deletes the unit that has no slots. Its files and backups are kept.
+    FinalizeUpgrade = "finalize-upgrade", |p| target(&p.database), {
+        /// Either unit of the upgrade.
+        pub database: UnitId,
+    }
+    /// Moves some of a unit's slots, with their data, to a new unit.
+    SplitUnit = "split-unit", |p| target(&p.database), {
+        /// The unit.
+        pub database: UnitId,
+        /// The new unit's name. Default: the next free number after the unit's prefix.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub into: Option<UnitId>,
+        /// The slots to move. Default: the upper half.
+        #[serde(default, skip_serializing_if = "Vec::is_empty")]
+        pub slots: Vec<SlotRange>,
+        /// The new unit's home. Default: that of the unit.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub home: Option<DcId>,
+    }
+    /// Applies the pending migrations of the application's `MigrationSet` to a unit.
+    MigrateDatabase = "migrate", |p| target(&p.database), {
+        /// The unit.
+        pub database: UnitId,
+        /// What to apply.
+        pub plan: MigrationPlan,
+    }
+    /// Replaces the passwords of the application's role and of the DBA role in a unit. Open sessions continue.
+    RotateCredentials = "rotate-credentials", |p| target(&p.database), {
+        /// The unit.
+        pub database: UnitId,
+    }
+    /// Allows the requester to write to a unit with psql for one hour. Requires approval.
+    GrantWriteAccess = "grant-write-access", |p| target(&p.database), {
+        /// The unit.
+        pub database: UnitId,
+        /// What the access is for.
+        pub reason: String,
+    }
     /// Runs a job on many units in waves. The first wave is one canary unit, and a failure stops all later waves.
     FleetOperation = "fleet", |p| Target::new("fleet", p.job.name()), {
         /// A label selector; empty for all units.
@@ -96,6 +151,18 @@ params! {
         /// Units per wave after the first.
         pub wave_size: u16,
     }
+}
+
+/// The migrations of one run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MigrationPlan {
+    /// The application.
+    pub application: AppId,
+    /// The revision of its `MigrationSet`, which binds an approval and all waves to one content.
+    pub revision: Revision,
+    /// How long one attempt may wait for a lock, in milliseconds. Other sessions queue behind it meanwhile.
+    pub lock_timeout_ms: u32,
 }
 
 /// A change of a database's settings.
@@ -135,15 +202,38 @@ pub enum FleetJob {
     Verify,
     /// A change of settings.
     Update(DatabaseChange),
+    /// An upgrade to this release: a major one, or an update for a unit that runs the same major version.
+    Upgrade(String),
+    /// The rollback of a major upgrade.
+    RollBack,
+    /// The finalization of a major upgrade.
+    Finalize,
+    /// Schema migrations.
+    Migrate(MigrationPlan),
+    /// A rotation of passwords.
+    Rotate,
 }
 
 impl FleetJob {
+    /// The job that takes a unit from the `running` release to `version`.
+    pub fn upgrade(running: &str, version: &str) -> Self {
+        if major_version(version).is_ok_and(|major| major_version(running) != Ok(major)) {
+            return Self::Upgrade(version.to_owned());
+        }
+        Self::Update(DatabaseChange { version: Some(version.to_owned()), ..DatabaseChange::default() })
+    }
+
     /// A short name for operation names and messages.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Backup | Self::FullBackup => "backup",
             Self::Verify => "verify",
             Self::Update(_) => "update",
+            Self::Upgrade(_) => "upgrade",
+            Self::RollBack => "rollback",
+            Self::Finalize => "finalize",
+            Self::Migrate(_) => "migrate",
+            Self::Rotate => "rotate",
         }
     }
 
@@ -156,6 +246,13 @@ impl FleetJob {
             }
             Self::Verify => OperationSpec::new(&VerifyBackup { database }),
             Self::Update(change) => OperationSpec::new(&UpdateDatabase { database, change: change.clone() }),
+            Self::Upgrade(version) => {
+                OperationSpec::new(&UpgradeDatabase { database, version: version.clone(), into: None })
+            }
+            Self::RollBack => OperationSpec::new(&RollBackUpgrade { database }),
+            Self::Finalize => OperationSpec::new(&FinalizeUpgrade { database }),
+            Self::Migrate(plan) => OperationSpec::new(&MigrateDatabase { database, plan: plan.clone() }),
+            Self::Rotate => OperationSpec::new(&RotateCredentials { database }),
         }
     }
 }

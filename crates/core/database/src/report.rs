@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::{AppId, DcId, Epoch, Revision};
+use dujiang_api::{AppId, DcId, Epoch, Revision, SlotRange, UnitId};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -21,6 +21,10 @@ pub struct DatabaseView {
     pub application: AppId,
     /// Data center of the primary.
     pub home: DcId,
+    /// The unit's slots; none if it only follows its peer.
+    pub slots: Vec<SlotRange>,
+    /// The unit with which it replicates during an upgrade or a split.
+    pub peer: Option<UnitId>,
     /// The backup repository in use, if any.
     pub repository: Option<String>,
     /// The reports by data center. A replica whose agent did not respond is missing.

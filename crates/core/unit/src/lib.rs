@@ -22,4 +22,5 @@ pub mod safety;
 pub mod timing;
 mod view;
 
+pub use durability::durability;
 pub use timing::Timing;

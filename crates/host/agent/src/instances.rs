@@ -179,9 +179,10 @@ impl Instances {
         let applications = resources.applications.iter();
         let issuers = applications
             .filter_map(|(name, app)| Some((name.to_string(), keys.trusted(platform, name, &app.spec)?)));
-        let has_password = |unit: &_| keyring.is_some_and(|keyring| keyring.covers(unit));
+        let generation =
+            |unit: &_, role: &str| keyring.filter(|it| it.covers(unit)).map(|it| it.generation(unit, role));
         let file =
-            units_file::build((&self.options.host, host), dc, resources, has_password, issuers.collect());
+            units_file::build((&self.options.host, host), dc, resources, generation, issuers.collect());
         if self.units.as_ref() != Some(&file) {
             let path = self.options.dir().join("units.json");
             match files::write_json(&path, &file) {

@@ -7,7 +7,7 @@ use dujiang_api::error::chain;
 use dujiang_api::protocol::HostKeys;
 use dujiang_api::{DcId, HostId};
 use dujiang_client::{Client, Method};
-use dujiang_pki::Keyring;
+use dujiang_pki::{Keyring, credential_name};
 use dujiang_service::files;
 
 use crate::cache::ResourceCache;
@@ -48,8 +48,10 @@ impl KeyringFile {
                     let application = &unit.spec.application;
                     let has_sidecars =
                         resources.applications.get(application).is_some_and(|it| it.spec.has_sidecars_in(dc));
-                    (unit.status.placement_on(host).is_none() || keyring.covers(name))
-                        && !(has_sidecars && keyring.password(name, application.as_str()).is_empty())
+                    let is_local = unit.status.placement_on(host).is_some();
+                    let role = credential_name(application.as_str(), unit.status.password_generation);
+                    (!is_local || keyring.covers(name))
+                        && !((is_local || has_sidecars) && keyring.password(name, &role).is_empty())
                 })
         };
         if self.get().is_some_and(suffices) {

@@ -31,6 +31,8 @@ use crate::{faults, losses};
 
 /// A promise request has less than 200 bytes.
 const BODY_BYTES_MAX: usize = 4096;
+/// A job can carry a migration.
+const JOB_BYTES_MAX: usize = 1 << 20;
 /// Matches the requesting agent's timeout.
 const BODY_TIMEOUT: Duration = Duration::from_secs(2);
 /// A few peers send a request every 500 ms. Slow clients must free their connection slots well within a
@@ -81,7 +83,7 @@ fn router(app: App) -> Router {
         .route("/v1/faults", post(inject_fault))
         .route("/v1/responses", get(response_journal))
         .route("/v1/units/{unit}/losses", get(loss_manifests))
-        .route("/v1/units/{unit}/jobs", post(poll_job))
+        .route("/v1/units/{unit}/jobs", post(poll_job).layer(DefaultBodyLimit::max(JOB_BYTES_MAX)))
         .route("/v1/databases", get(database_reports))
         .route_layer(from_fn(require_control));
     Router::new()

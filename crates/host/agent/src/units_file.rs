@@ -11,18 +11,20 @@ use dujiang_api::{HostId, UnitId};
 
 use crate::cache::ResourceCache;
 
-/// A replica counts as local once `has_password` is true for its unit.
+/// A replica counts as local once `password_generation` knows its unit and application. Units without slots are omitted.
 pub(crate) fn build(
     (local, host): (&HostId, &HostSpec),
     dc: &DataCenterSpec,
     resources: &ResourceCache,
-    has_password: impl Fn(&UnitId) -> bool,
+    password_generation: impl Fn(&UnitId, &str) -> Option<u32>,
     issuers: BTreeMap<String, TrustedIssuer>,
 ) -> UnitsFile {
     let (mut units, mut remote_units) = (Vec::new(), Vec::new());
-    for (name, unit) in &resources.units {
+    for (name, unit) in resources.units.iter().filter(|(_, unit)| !unit.spec.slots.is_empty()) {
         let application = unit.spec.application.to_string();
-        if let Some(Placement { port, .. }) = unit.status.placement_on(local).filter(|_| has_password(name)) {
+        if let Some((Placement { port, .. }, password_generation)) =
+            unit.status.placement_on(local).zip(password_generation(name, &application))
+        {
             let address = host.socket(*port);
             units.push(LocalUnit {
                 unit: name.clone(),
@@ -30,6 +32,7 @@ pub(crate) fn build(
                 port: address.port(),
                 database: application.clone(),
                 role: application.clone(),
+                password_generation,
                 application,
                 slots: unit.spec.slots.clone(),
                 home: unit.status.home == host.dc,
@@ -67,12 +70,17 @@ mod tests {
             unit("unit-5", "shop", "c", &["b", "c"], &[]),
         ];
         let resources = ResourceCache::from_resources(Vec::new(), Vec::new(), Vec::new(), units);
-        let file =
-            build((&"a".parse().unwrap(), &host("a").spec), &dc.spec, &resources, |_| true, BTreeMap::new());
+        let file = build(
+            (&"a".parse().unwrap(), &host("a").spec),
+            &dc.spec,
+            &resources,
+            |_, _| Some(0),
+            BTreeMap::new(),
+        );
         let file: Value = serde_json::to_value(&file).unwrap();
         let local = [("unit-1", "0-99", true), ("unit-2", "100-199", false)].map(|(name, slots, home)| {
             json!({"unit": name, "application": "shop", "host": "127.0.11.1", "port": 5401,
-                "database": "shop", "role": "shop", "slots": [slots], "home": home})
+                "database": "shop", "role": "shop", "password_generation": 0, "slots": [slots], "home": home})
         });
         assert_eq!(file["units"], json!(local));
         // A unit without slots is unreachable and omitted.

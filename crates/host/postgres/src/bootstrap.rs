@@ -69,6 +69,9 @@ impl Replica {
         ];
         self.run_tool("initdb", &args, String::new(), INIT_TIMEOUT).await?;
         files::remove_file(&password).map_err(file_error("remove", &password))?;
+        // Single-user mode would assign the OIDs of system objects, whose changes logical replication silently omits.
+        let args = ["--next-oid=16384", "--pgdata", &staging.display().to_string()];
+        self.run_tool("pg_resetwal", &args, String::new(), INIT_TIMEOUT).await?;
         // Single-user mode accepts no connections before the roles exist.
         self.single_user(&staging, "postgres", self.roles_sql()).await?;
         self.single_user(&staging, self.settings.application.as_str(), self.schema_sql()).await?;

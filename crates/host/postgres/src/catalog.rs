@@ -11,8 +11,8 @@ use crate::config::{CLIENTS_MAX, READ_ONLY_CONNECTIONS, sync_names};
 use crate::drift::{FENCE, protected};
 use crate::error::PostgresError;
 use crate::replica::Replica;
-use crate::settings::{ROLE_AGENT, ROLE_READ_ONLY, ROLE_REPLICATION};
-use crate::sql::{Session, field, flag, identifier, literal};
+use crate::settings::{ROLE_AGENT, ROLE_DBA, ROLE_MAINTENANCE, ROLE_READ_ONLY, ROLE_REPLICATION};
+use crate::sql::{Session, UNLOGGED_STATEMENTS, field, flag, identifier, literal};
 
 /// The function behind [`Session::application_rows`]. Its owner cannot log in and has the application's privileges.
 const READ_UNPRIVILEGED: &str = "
@@ -29,7 +29,7 @@ const SCHEMA_DIGEST: &str = "(SELECT encode(sha256(textsend(concat(nspowner, nsp
     ARRAY(SELECT (relname, relkind, relpersistence, relowner, relacl, relhasrules, relhastriggers, relrowsecurity,
             relchecks, attname, atttypid, attacl)::text
         FROM pg_class AS c JOIN pg_attribute ON attrelid = c.oid AND attnum > 0 WHERE relnamespace = n.oid
-        AND relname IN ('fence', 'probe', 'sync_sets') ORDER BY relname, attnum)
+        AND relname IN ('fence', 'probe', 'slots', 'sync_sets') ORDER BY relname, attnum)
     ))), 'hex') FROM pg_namespace AS n WHERE nspname = 'dujiang')";
 
 /// Each default set by `ALTER ROLE` or `ALTER DATABASE`: `name=value`, and the command prefix that addresses it.
@@ -47,8 +47,9 @@ impl Replica {
         let name = self.settings.application.as_str();
         let app = identifier(name);
         format!(
-            "CREATE ROLE {ROLE_REPLICATION}; CREATE ROLE {ROLE_READ_ONLY} IN ROLE pg_read_all_data, pg_read_all_stats;
-             CREATE ROLE {app}; {} {} {} {}
+            "CREATE ROLE {ROLE_REPLICATION} IN ROLE pg_read_all_data; CREATE ROLE {ROLE_READ_ONLY} IN ROLE pg_read_all_data, pg_read_all_stats;
+             CREATE ROLE {app}; CREATE ROLE {ROLE_MAINTENANCE} IN ROLE {app}; CREATE ROLE {ROLE_DBA} IN ROLE {app}; {}
+             ALTER ROLE {ROLE_DBA} SET log_statement = 'all'; ALTER ROLE {ROLE_DBA} SET role = {app};
              CREATE ROLE dujiang_reader BYPASSRLS IN ROLE {app};
              GRANT pg_monitor, pg_checkpoint TO {ROLE_REPLICATION};
              GRANT EXECUTE ON FUNCTION pg_backup_start, pg_backup_stop, pg_switch_wal, pg_create_restore_point
@@ -57,26 +58,66 @@ impl Replica {
              pg_read_binary_file(text), pg_read_binary_file(text, bigint, bigint, boolean) TO {ROLE_REPLICATION};\n\n\
              CREATE DATABASE {app};\n\n\
              REVOKE ALL ON DATABASE {app} FROM PUBLIC; GRANT ALL ON DATABASE {app} TO {app};
-             GRANT CONNECT ON DATABASE {app} TO {ROLE_READ_ONLY};\n\n",
-            self.role_sql(ROLE_AGENT),
-            self.role_sql(ROLE_READ_ONLY),
-            self.role_sql(ROLE_REPLICATION),
-            self.role_sql(name),
+             GRANT CONNECT ON DATABASE {app} TO {ROLE_READ_ONLY}, {ROLE_REPLICATION};\n\n",
+            self.roles().map(|role| self.role_sql(role)).join(" "),
         )
+    }
+
+    fn roles(&self) -> [&str; 6] {
+        [
+            self.settings.application.as_str(),
+            ROLE_DBA,
+            ROLE_MAINTENANCE,
+            ROLE_READ_ONLY,
+            ROLE_REPLICATION,
+            ROLE_AGENT,
+        ]
+    }
+
+    /// The roles with which clients can write.
+    pub(crate) fn writer_roles(&self) -> [&str; 2] {
+        [self.settings.application.as_str(), ROLE_DBA]
+    }
+
+    /// SQL that lets the [`Self::writer_roles`] log in unless the fence admits no slot.
+    pub(crate) fn login_sql(&self) -> String {
+        let alter = |role| {
+            let object = format!("ROLE {}", identifier(role));
+            format!(
+                "DO $$ BEGIN IF EXISTS (SELECT FROM dujiang.slots WHERE isempty(admitted)) THEN ALTER {object} NOLOGIN;
+                 ELSE ALTER {object} LOGIN; END IF; END $$; {}",
+                store_digest_sql(&object, &role_digest(role))
+            )
+        };
+        self.writer_roles().map(alter).concat()
+    }
+
+    /// Gives the roles with which clients can write their passwords of a generation. Open sessions continue.
+    pub async fn set_passwords(&self, generation: u32) -> Result<(), PostgresError> {
+        if self.settings.secret.reloaded().generation(&self.settings.unit, ROLE_DBA) != generation {
+            return Err(PostgresError::State("the agent has not obtained the new passwords yet".to_owned()));
+        }
+        let (session, alter) =
+            (self.new_session().await?, self.writer_roles().map(|role| self.role_sql(role)));
+        session.rows("configure the session", UNLOGGED_STATEMENTS).await?;
+        session.commit_replicated("set the passwords", &(alter.concat() + &self.login_sql())).await
     }
 
     /// SQL that sets a role's attributes and password.
     fn role_sql(&self, role: &str) -> String {
-        let password = literal(&self.settings.secret.password(&self.settings.unit, role));
+        let password = literal(&self.settings.secret.reloaded().current_password(&self.settings.unit, role));
+        let row_security =
+            if [ROLE_REPLICATION, ROLE_MAINTENANCE].contains(&role) { "BYPASSRLS" } else { "NOBYPASSRLS" };
         let specific = match role {
             ROLE_AGENT => "SUPERUSER CONNECTION LIMIT -1".to_owned(),
             ROLE_REPLICATION => "NOSUPERUSER REPLICATION CONNECTION LIMIT -1".to_owned(),
+            ROLE_DBA => "NOSUPERUSER NOREPLICATION CONNECTION LIMIT 2".to_owned(),
             ROLE_READ_ONLY => format!("NOSUPERUSER NOREPLICATION CONNECTION LIMIT {READ_ONLY_CONNECTIONS}"),
             _ => format!("NOSUPERUSER NOREPLICATION CONNECTION LIMIT {CLIENTS_MAX}"),
         };
         let object = format!("ROLE {}", identifier(role));
         format!(
-            "ALTER {object} LOGIN NOCREATEDB NOCREATEROLE NOBYPASSRLS INHERIT {specific} \
+            "ALTER {object} LOGIN NOCREATEDB NOCREATEROLE {row_security} INHERIT {specific} \
              PASSWORD {password} VALID UNTIL 'infinity'; {}",
             store_digest_sql(&object, &role_digest(role))
         )
@@ -163,12 +204,12 @@ impl Replica {
                 session.rows("reset a role or database default", &format!("{alter} RESET {name}")).await?;
             }
         }
-        for role in [self.settings.application.as_str(), ROLE_READ_ONLY, ROLE_REPLICATION, ROLE_AGENT] {
+        for role in self.roles() {
             let (digest, name) = (role_digest(role), literal(&identifier(role)));
             let intact = format!("SELECT {digest} = shobj_description(to_regrole({name}), 'pg_authid')");
             if !flag(&session.prepared_row("verify a role", &intact).await?, 0) {
                 self.files.drift().record(&format!("role {role}"), "ALTER ROLE");
-                session.rows("restore a role", &self.role_sql(role)).await?;
+                session.rows("restore a role", &(self.role_sql(role) + &self.login_sql())).await?;
             }
         }
         self.repair_database(session).await

@@ -13,7 +13,9 @@ use dujiang_service::{files, lock};
 use crate::drift::{self, DriftLog, PINNED};
 use crate::error::{PostgresError, file_error};
 use crate::installation::Installation;
-use crate::settings::{ListenMode, ROLE_AGENT, ROLE_READ_ONLY, ROLE_REPLICATION, Settings};
+use crate::settings::{
+    ListenMode, ROLE_AGENT, ROLE_DBA, ROLE_MAINTENANCE, ROLE_READ_ONLY, ROLE_REPLICATION, Settings,
+};
 use crate::state::{State, Upstream};
 
 /// A standby name that blocks all commits, because no data center can have it.
@@ -22,8 +24,8 @@ const NO_STANDBY: &str = "-none-";
 pub(crate) const CLIENTS_MAX: u32 = 92;
 /// Additional connections reserved for the agent.
 const RESERVED: u32 = 8;
-/// Connections that the application's limit leaves for the replication role, which is not a superuser.
-const REPLICATION_CONNECTIONS: u32 = 8;
+/// Connections that the application's limit leaves for the replication, maintenance and DBA roles.
+const REPLICATION_CONNECTIONS: u32 = 16;
 /// Connection limit of the read-only role.
 pub(crate) const READ_ONLY_CONNECTIONS: u32 = 8;
 /// `application_name` of a base backup. It is not a valid data center name, so it never counts for the sync
@@ -332,7 +334,7 @@ fn parameters(
         ("default_transaction_read_only", "off".to_owned()),
         ("session_replication_role", "origin".to_owned()),
         ("restore_command", String::new()),
-        ("wal_level", "replica".to_owned()),
+        ("wal_level", "logical".to_owned()),
         ("synchronous_commit", "on".to_owned()),
         ("synchronous_standby_names", sync_names(state.sync_set.as_ref())),
         ("max_wal_size", format!("{}MB", tuning.max_wal_mb())),
@@ -345,8 +347,8 @@ fn parameters(
         ("backend_flush_after", "512kB".to_owned()),
         // A long query must not take several CPUs from transactional traffic.
         ("max_parallel_workers_per_gather", "0".to_owned()),
-        ("max_wal_senders", "10".to_owned()),
-        ("max_replication_slots", "10".to_owned()),
+        ("max_wal_senders", "16".to_owned()),
+        ("max_replication_slots", "16".to_owned()),
         ("wal_keep_size", format!("{}MB", tuning.wal_keep_mb)),
         // An absent standby must not fill the primary's disk; it is cloned again instead.
         ("max_slot_wal_keep_size", format!("{}MB", tuning.slot_keep_mb)),
@@ -414,12 +416,13 @@ fn hba_text(settings: &Settings, state: &State) -> String {
     let app = &settings.application;
     let mut text = format!(
         "{HEADING}hostssl all {ROLE_AGENT} samehost {AUTH}\n\
-         hostssl postgres {ROLE_REPLICATION} all {AUTH}\n\
+         hostssl postgres,\"{app}\" {ROLE_REPLICATION} all {AUTH}\n\
+         hostssl \"{app}\" {ROLE_MAINTENANCE} all scram-sha-256 clientcert=verify-ca\n\
          hostssl replication {ROLE_REPLICATION} all {AUTH}\n\
          hostssl \"{app}\" {ROLE_READ_ONLY} all {AUTH}\n"
     );
     if state.open {
-        let _ = writeln!(text, "hostssl \"{app}\" \"{app}\" all {AUTH}");
+        let _ = writeln!(text, "hostssl \"{app}\" \"{app}\",{ROLE_DBA} all {AUTH}");
     }
     text
 }

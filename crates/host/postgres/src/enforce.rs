@@ -8,11 +8,7 @@ use nix::unistd::Pid;
 
 use crate::error::PostgresError;
 use crate::replica::Replica;
-use crate::sql::{Session, field, flag, identifier, literal};
-
-/// Repairs must not queue behind locks, and one of them contains a password that must reach neither logs nor metrics.
-const SESSION_SETTINGS: &str = "SET lock_timeout = '200ms'; SET log_statement = none; \
-    SET log_min_error_statement = panic; SET log_min_duration_statement = -1; SET pg_stat_statements.track = none";
+use crate::sql::{Session, UNLOGGED_STATEMENTS, field, flag, identifier, literal};
 
 /// Sessions whose locks would stop the agent. The query reads no table, so it needs no lock itself.
 ///
@@ -23,7 +19,7 @@ const BLOCKERS: &str = "SELECT pid FROM (
         SELECT pid, count(*) AS held, sum(count(*)) OVER () AS total, bool_or(locktype = 'relation'
             AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')
             AND (relation < 16384 OR relation IN
-                (to_regclass('dujiang.fence'), to_regclass('dujiang.probe'), to_regclass('dujiang.sync_sets')))) AS blocks
+                (to_regclass('dujiang.fence'), to_regclass('dujiang.slots'), to_regclass('dujiang.probe'), to_regclass('dujiang.sync_sets')))) AS blocks
         FROM pg_lock_status() WHERE NOT fastpath GROUP BY pid
     ) AS locks JOIN pg_stat_get_activity(NULL) USING (pid), CAST(current_setting('max_locks_per_transaction') AS int) AS share
     WHERE (blocks OR held > share AND total > share * current_setting('max_connections')::int)";
@@ -54,7 +50,10 @@ impl Replica {
             session
         } else {
             let session = self.new_session().await?;
-            session.rows("configure the session", SESSION_SETTINGS).await?;
+            // Repairs must not queue behind locks, and one of them contains a password.
+            session
+                .rows("configure the session", &format!("SET lock_timeout = '200ms'; {UNLOGGED_STATEMENTS}"))
+                .await?;
             session
         };
         let result = async {

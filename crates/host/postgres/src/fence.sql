@@ -13,6 +13,23 @@ CREATE TABLE dujiang.fence (
 );
 GRANT SELECT ON dujiang.fence TO PUBLIC;
 
+-- The slots that the application may use. The table is empty until the unit takes part in a transfer.
+CREATE TABLE dujiang.slots (
+    only_row boolean PRIMARY KEY DEFAULT true CHECK (only_row),
+    generation bigint NOT NULL,
+    admitted int4multirange NOT NULL,
+    -- The last value of `admitted` that was not empty.
+    owned int4multirange NOT NULL,
+    -- The number of splits for which the application's hook has run.
+    splits integer NOT NULL
+);
+GRANT SELECT ON dujiang.slots TO PUBLIC;
+GRANT UPDATE (splits) ON dujiang.slots TO dujiang_maintenance;
+
+-- Positions in logical replication: a subscriber that has a marker has every earlier commit of its publisher.
+CREATE TABLE dujiang.markers (token text PRIMARY KEY);
+GRANT ALL ON dujiang.markers TO dujiang_maintenance;
+
 -- The sync sets that commits may wait for: one current row, and several while the set changes. A replaced set
 -- stays valid for statements that began before the change. `names` is the value of synchronous_standby_names.
 CREATE TABLE dujiang.sync_sets (
@@ -37,19 +54,23 @@ DO $$ BEGIN
 END $$;
 
 -- The first statement of every transaction of an application.
--- DJ001: the request was meant for another epoch, or this database is not a primary.
+-- DJ001: the request was meant for another epoch or other slots, or this database is not a primary.
 -- DJ002: the session would acknowledge commits no other replica has.
-CREATE FUNCTION dujiang.enter(expected_epoch bigint) RETURNS void
+CREATE FUNCTION dujiang.enter(expected_epoch bigint, expected_slots int4multirange DEFAULT NULL) RETURNS void
     LANGUAGE plpgsql STABLE SET search_path = pg_catalog, pg_temp AS $$
 DECLARE
     current_epoch bigint;
+    current_slots int4multirange;
 BEGIN
     IF pg_is_in_recovery() THEN
         RAISE EXCEPTION 'this database is a standby' USING ERRCODE = 'DJ001';
     END IF;
-    SELECT epoch INTO current_epoch FROM dujiang.fence;
+    SELECT epoch, (SELECT admitted FROM dujiang.slots) INTO current_epoch, current_slots FROM dujiang.fence;
     IF current_epoch IS DISTINCT FROM expected_epoch THEN
         RAISE EXCEPTION 'epoch % was requested, but the fence is at %', expected_epoch, current_epoch USING ERRCODE = 'DJ001';
+    END IF;
+    IF isempty(current_slots) OR current_slots <> expected_slots THEN
+        RAISE EXCEPTION 'slots % were requested, but the fence admits %', expected_slots, current_slots USING ERRCODE = 'DJ001';
     END IF;
     IF current_setting('synchronous_commit') <> 'on' THEN
         RAISE EXCEPTION 'synchronous_commit must be on' USING ERRCODE = 'DJ002';

@@ -15,7 +15,7 @@ use crate::config::ConfigFiles;
 use crate::error::{PostgresError, file_error};
 use crate::guard::client::Client;
 use crate::monitor::Monitor;
-use crate::settings::{ListenMode, ROLE_AGENT, Settings};
+use crate::settings::{ListenMode, ROLE_AGENT, ROLE_MAINTENANCE, Settings};
 use crate::sql::Session;
 use crate::state::{self, State, StateFile};
 
@@ -150,6 +150,13 @@ impl Replica {
                 Session::connect_unix(&self.pgdata(), address.port(), ROLE_AGENT, &password, database).await
             }
         }
+    }
+
+    /// Opens a connection that has the application's privileges and cannot gain others.
+    pub(crate) async fn maintenance_session(&self) -> Result<Session, PostgresError> {
+        let Settings { secret, unit, address, application, .. } = &self.settings;
+        let password = secret.password(unit, ROLE_MAINTENANCE);
+        Session::connect(&self.tls, *address, ROLE_MAINTENANCE, &password, application.as_str()).await
     }
 
     /// Drops the cached connections after the server has stopped or stalled.

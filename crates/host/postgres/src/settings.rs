@@ -19,6 +19,12 @@ pub const ROLE_REPLICATION: &str = dujiang_pki::REPLICATION_DATABASE_ROLE;
 /// The role with which users verify data.
 pub(crate) const ROLE_READ_ONLY: &str = dujiang_pki::READ_ONLY_DATABASE_ROLE;
 
+/// The role with which users write after an approval.
+pub(crate) const ROLE_DBA: &str = dujiang_pki::DBA_DATABASE_ROLE;
+
+/// The role that runs the application's SQL on behalf of an agent, and applies logical replication.
+pub(crate) const ROLE_MAINTENANCE: &str = dujiang_pki::MAINTENANCE_DATABASE_ROLE;
+
 /// The static configuration of a replica.
 #[derive(Debug, Clone)]
 pub struct Settings {

@@ -24,6 +24,13 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Default for short statements.
 pub(crate) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Longer than the reconfiguration of the sync set after the loss of a standby.
+const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Keeps a superuser's statements out of logs and metrics, for those that contain a password.
+pub(crate) const UNLOGGED_STATEMENTS: &str = "SET log_statement = none; SET log_min_error_statement = panic; \
+    SET log_min_duration_statement = -1; SET pg_stat_statements.track = none";
+
 /// Startup options outrank `ALTER DATABASE` and `ALTER ROLE`, so neither can change how the agent's statements run.
 /// The search path excludes every schema in which the application can create functions or operators.
 const OPTIONS: &str = "-c synchronous_commit=local -c search_path=pg_catalog,pg_temp -c role=none \
@@ -121,6 +128,38 @@ impl Session {
                 _ => None,
             })
             .collect())
+    }
+
+    /// Runs short statements in the open transaction or a new one, commits, and proves that the sync set has the commit.
+    /// After an error the session must be dropped.
+    pub(crate) async fn commit_replicated(
+        &self,
+        operation: &'static str,
+        sql: &str,
+    ) -> Result<(), PostgresError> {
+        let sql = format!(
+            "BEGIN; SET LOCAL synchronous_commit = on; {sql}; SELECT dujiang.before_commit(); COMMIT; SELECT dujiang.after_commit()"
+        );
+        self.rows_within(COMMIT_TIMEOUT, operation, &sql).await.map(drop)
+    }
+
+    /// The first column of a query's rows, without nulls.
+    pub(crate) async fn column<T: std::str::FromStr>(
+        &self,
+        operation: &'static str,
+        sql: &str,
+    ) -> Result<Vec<T>, PostgresError> {
+        Ok(self
+            .rows_within(COMMIT_TIMEOUT, operation, sql)
+            .await?
+            .iter()
+            .filter_map(|row| field(row, 0))
+            .collect())
+    }
+
+    /// Whether a query returns a row.
+    pub(crate) async fn exists(&self, operation: &'static str, query: &str) -> Result<bool, PostgresError> {
+        Ok(flag(&self.row(operation, &format!("SELECT EXISTS ({query})")).await?, 0))
     }
 
     /// Runs a query of `columns` columns on the application's tables, with the application's privileges only.

@@ -37,7 +37,7 @@ const MARKER_FILE: &str = "dujiang.json";
 /// Exists while the directory is being purged.
 const PURGING: &str = "purging";
 /// Version of the layout and of all formats stored in it. A build starts only its own format.
-const FORMAT: u32 = 5;
+const FORMAT: u32 = 6;
 /// The PostgreSQL user must be able to traverse the directory; secret files have their own modes.
 const MODE_DIR: u32 = 0o755;
 const SECRET_BYTES: usize = 32;

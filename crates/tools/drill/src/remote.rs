@@ -62,7 +62,8 @@ impl Environment {
                 };
                 Some((dc, replica))
             });
-            Some((id.clone(), UnitEndpoints { slots: unit.spec.slots, replicas: replicas.collect() }))
+            let slots = Some(unit.spec.slots).filter(|slots| !slots.is_empty())?;
+            Some((id.clone(), UnitEndpoints { slots, replicas: replicas.collect() }))
         };
         let cli = std::env::current_exe().unwrap_or_default();
         let token_file =

@@ -29,7 +29,7 @@ pub trait Application: Send + Sync + 'static {
         claims.sub.clone()
     }
 
-    /// Schema migrations in order.
+    /// Schema migrations in order. An instance applies them only to an empty database.
     fn migrations(&self) -> &'static [Migration];
 
     /// Routes whose handlers access a unit through a [`crate::UnitContext`].

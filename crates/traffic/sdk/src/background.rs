@@ -1,4 +1,4 @@
-//! Per-unit background tasks on the primary: schema migration, the outbox relay and the application's own
+//! Per-unit background tasks on the primary: schema creation, the outbox relay and the application's own
 //! task.
 
 use std::collections::BTreeMap;
@@ -88,7 +88,7 @@ pub(crate) async fn primary_epoch(session: &Session) -> Result<Option<Epoch>, Fa
     Ok(epoch.and_then(|epoch| u64::try_from(epoch).ok()).map(Epoch))
 }
 
-/// Migrates, then runs the relay and the application's task while holding the unit's advisory lock.
+/// Creates a missing schema, then runs the relay and the application's task while holding the unit's advisory lock.
 async fn run_on_primary<A: Application>(
     app: &Arc<A>,
     state: &LayerState,

@@ -175,8 +175,8 @@ struct Ticket<B: Batch> {
 impl<B: Batch> Ticket<B> {
     /// Whether both requests can share a transaction.
     fn is_compatible(&self, other: &Self) -> bool {
-        // A reloaded units file may map the same unit to another database.
-        self.epoch == other.epoch && Arc::ptr_eq(&self.unit.wake, &other.unit.wake)
+        // A reloaded units file may give the same unit another database or other slots.
+        self.epoch == other.epoch && Arc::ptr_eq(&self.unit, &other.unit)
     }
 
     fn respond(self, response: Result<B::Response, Failure>) {

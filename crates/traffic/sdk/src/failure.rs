@@ -7,7 +7,7 @@ use dujiang_api::error::ErrorCode;
 use dujiang_api::{Code, Problem};
 use tokio_postgres::error::{DbError, Severity, SqlState};
 
-/// Raised by `dujiang.enter`: the request was meant for another epoch, or this database is no primary.
+/// Raised by `dujiang.enter`: the request was meant for another epoch or other slots, or this database is no primary.
 const SQLSTATE_OTHER_EPOCH: &str = "DJ001";
 /// Raised by the fence: the session's `synchronous_commit` is not `on`.
 const SQLSTATE_ASYNC_SESSION: &str = "DJ002";
@@ -92,7 +92,7 @@ impl Failure {
         };
         match classify(&state) {
             ErrorClass::Moved => Self::NotExecuted {
-                problem: retryable(Code::UnitMoved, "the request's epoch does not match the unit's"),
+                problem: retryable(Code::UnitMoved, "the request's epoch or slots do not match the unit's"),
                 source: Some(error),
             },
             ErrorClass::Unavailable(detail) => Self::unavailable(detail, Some(error)),

@@ -1,6 +1,5 @@
 //! Messages between units and the transactional outbox.
 
-use dujiang_api::UnitId;
 use serde::{Deserialize, Serialize};
 use uuid::Uuid;
 
@@ -20,14 +19,12 @@ const SEND_ALL: &str = "
 const SEND: &str = "
     INSERT INTO dujiang_outbox (message, destination, kind, payload, traceparent) VALUES ($1, $2, $3, $4, $5)";
 
-/// A message from one unit to another.
+/// A message from one unit to another. It does not name its sender, because a split can change that between two attempts.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Message {
     /// Globally unique ID, by which the receiver deduplicates.
     pub id: Uuid,
-    /// The unit that sends it.
-    pub from: UnitId,
     /// Routing key of the receiver.
     pub to: String,
     /// Application-defined message type.

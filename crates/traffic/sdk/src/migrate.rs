@@ -1,4 +1,5 @@
-//! Applies the SDK's and the application's schema migrations on the primary and verifies their checksums.
+//! Creates the schema of an empty database from the SDK's and the application's migrations, and verifies the checksums of
+//! an existing one. Only the `migrate` workflow changes an existing schema.
 
 use dujiang_api::Epoch;
 use sha2::{Digest as _, Sha256};
@@ -13,7 +14,7 @@ pub struct Migration {
     pub component: &'static str,
     /// Sequence number within the component, starting at 1.
     pub version: i32,
-    /// SQL statements. All pending migrations run in one transaction.
+    /// SQL statements. An empty database gets all migrations in one transaction.
     pub sql: &'static str,
 }
 
@@ -49,14 +50,17 @@ const TABLE_EXISTS: &str = "SELECT WHERE to_regclass('dujiang_migrations') IS NO
 const APPLIED: &str = "SELECT component, version, checksum FROM dujiang_migrations";
 const RECORD: &str = "INSERT INTO dujiang_migrations (component, version, checksum) VALUES ($1, $2, $3)";
 
-/// Applies pending migrations. An advisory lock serializes concurrent instances. After an error, drop the session.
+/// Applies all migrations to an empty database. An advisory lock serializes concurrent instances. After an error, drop the session.
 pub(crate) async fn migrate(
     session: &Session,
     epoch: Epoch,
     app: &[Migration],
 ) -> Result<(), MigrationError> {
     let has_table = !session.query(BoundStatement::new(TABLE_EXISTS, &[])).await?.is_empty();
-    if has_table && pending(session, app).await?.is_empty() {
+    if has_table {
+        for Migration { component, version, .. } in pending(session, app).await? {
+            tracing::warn!(component, version, "a migration is pending; run `dujiang db migrate`");
+        }
         return Ok(());
     }
     // A schema change may take longer than a request's statement.

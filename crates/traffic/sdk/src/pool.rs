@@ -11,8 +11,8 @@ use deadpool::managed::{
 };
 use dujiang_api::Code;
 use dujiang_api::units_file::LocalUnit;
-use dujiang_pki::Keyring;
 use dujiang_pki::postgres::Tls;
+use dujiang_pki::{Keyring, credential_name};
 use dujiang_service::lock;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::timeout;
@@ -161,7 +161,7 @@ impl Pool {
             .port(entry.port)
             .dbname(&entry.database)
             .user(&entry.role)
-            .password(secret.password(&entry.unit, &entry.role))
+            .password(secret.password(&entry.unit, &credential_name(&entry.role, entry.password_generation)))
             .application_name(application_name)
             .options(SETTINGS)
             .connect_timeout(TCP_CONNECT_MAX)

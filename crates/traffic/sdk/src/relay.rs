@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::protocol::HEADER_IDEMPOTENCY_KEY;
-use dujiang_api::{DcId, Epoch, UnitId};
+use dujiang_api::{DcId, Epoch};
 use dujiang_pki::{AllowedPeers, Identity, Role};
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
@@ -93,7 +93,7 @@ impl<A: Application> Relay<A> {
         while !lock.is_closed() {
             let free = IN_FLIGHT_MAX - in_flight.len();
             if due && free > 0 {
-                let claimed = self.write(&Claim { limit: free, from: self.unit.name() }).await?;
+                let claimed = self.write(&Claim { limit: free }).await?;
                 // A full batch means that there may be more.
                 due = claimed.len() == free;
                 for (message, trace) in claimed {
@@ -194,16 +194,14 @@ impl TransactionBody for Statement {
     }
 }
 
-struct Claim<'a> {
+struct Claim {
     limit: usize,
-    from: &'a UnitId,
 }
 
-impl Claim<'_> {
-    fn message(&self, row: &Row) -> Result<(Message, Option<Trace>), tokio_postgres::Error> {
+impl Claim {
+    fn message(row: &Row) -> Result<(Message, Option<Trace>), tokio_postgres::Error> {
         let message = Message {
             id: row.try_get(0)?,
-            from: self.from.clone(),
             to: row.try_get(1)?,
             kind: row.try_get(2)?,
             payload: row.try_get(3)?,
@@ -213,13 +211,13 @@ impl Claim<'_> {
     }
 }
 
-impl TransactionBody for Claim<'_> {
+impl TransactionBody for Claim {
     /// The messages with their traces.
     type Output = Vec<(Message, Option<Trace>)>;
     async fn run(&self, tx: &Transaction) -> Result<Self::Output, Failure> {
         let limit = i64::try_from(self.limit).unwrap_or(i64::MAX);
         let rows = tx.query(CLAIM, &[&limit]).await?;
-        Ok(rows.iter().map(|row| self.message(row)).collect::<Result<_, _>>()?)
+        Ok(rows.iter().map(Self::message).collect::<Result<_, _>>()?)
     }
 }
 

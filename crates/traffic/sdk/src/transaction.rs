@@ -111,8 +111,9 @@ impl Transaction {
                     attempts += 1;
                 }
                 Err(failure) => {
-                    // Wake the background task in case the schema needs migrating.
+                    // The schema may need to be created, or the slots or the password may have changed.
                     if matches!(failure, Failure::NotExecuted { .. }) {
+                        unit.needs_refresh.store(true, Ordering::Relaxed);
                         unit.wake.notify_one();
                     }
                     return Err(failure);
@@ -141,7 +142,8 @@ impl Transaction {
         let session = tx.session()?;
         let statements = session.prepare_all(opening).await?;
         let read_only = if mode == Mode::Read { " ISOLATION LEVEL REPEATABLE READ READ ONLY" } else { "" };
-        let begin = format!("BEGIN{read_only}; SELECT {}dujiang.enter({epoch})", trace_tag_sql());
+        let begin =
+            format!("BEGIN{read_only}; SELECT {}dujiang.enter({epoch}, {})", trace_tag_sql(), unit.slots_sql);
         let (entered, rows) = tokio::join!(session.batch(&begin), session.pipeline(&statements, opening));
         entered?;
         let rows = rows.into_iter().collect::<Result<_, _>>()?;

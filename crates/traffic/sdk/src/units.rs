@@ -2,8 +2,10 @@
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
 
+use dujiang_api::ownership::multirange;
 use dujiang_api::units_file::{LocalUnit, UnitsFile};
 use dujiang_api::{Slot, UnitId};
 use dujiang_pki::Keyring;
@@ -24,9 +26,18 @@ pub struct Unit {
     pub(crate) wake: Arc<Notify>,
     /// Set if this release's migrations conflict with the database. Requests are then rejected.
     pub(crate) schema_error: OnceLock<String>,
+    /// The entry's slots as an SQL literal, which the fence compares with its own.
+    pub(crate) slots_sql: String,
+    /// Set when the database has refused a transaction, possibly because the entry is outdated.
+    pub(crate) needs_refresh: AtomicBool,
 }
 
 impl Unit {
+    fn new(entry: LocalUnit, pool: Pool, wake: Arc<Notify>, schema_error: OnceLock<String>) -> Self {
+        let slots_sql = format!("'{}'", multirange(&entry.slots));
+        Self { entry, pool, wake, schema_error, slots_sql, needs_refresh: AtomicBool::new(false) }
+    }
+
     /// The unit's name.
     pub fn name(&self) -> &UnitId {
         &self.entry.unit
@@ -150,22 +161,19 @@ impl Units {
     }
 
     fn unit_of(&self, entry: LocalUnit) -> Unit {
-        let pool = Pool::new(
-            &entry,
-            &self.0.secret.refreshed_for(&entry.unit),
-            self.0.tls.clone(),
-            &self.0.application_name,
-        );
-        Unit { entry, pool, wake: Arc::default(), schema_error: OnceLock::new() }
+        let pool = Pool::new(&entry, &self.0.secret.reloaded(), self.0.tls.clone(), &self.0.application_name);
+        Unit::new(entry, pool, Arc::default(), OnceLock::new())
     }
 
     fn table(&self) -> Arc<Table> {
         Arc::clone(&self.0.table.read().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Looks up a unit, reloading the file on a miss.
+    /// Looks up a unit, reloading the file on a miss or after a refused transaction.
     pub fn unit(&self, name: &UnitId) -> Option<Arc<Unit>> {
-        if let Some(unit) = self.table().units.get(name) {
+        if let Some(unit) = self.table().units.get(name)
+            && !unit.needs_refresh.swap(false, Ordering::Relaxed)
+        {
             return Some(Arc::clone(unit));
         }
         if let Err(error) = self.refresh() {
@@ -217,12 +225,12 @@ impl Table {
             let existing = self.units.get(&entry.unit).filter(|unit| unit.entry.same_database(&entry));
             let unit = match existing {
                 Some(unit) if unit.entry == entry => Arc::clone(unit),
-                Some(unit) => Arc::new(Unit {
+                Some(unit) => Arc::new(Unit::new(
                     entry,
-                    pool: unit.pool.clone(),
-                    wake: Arc::clone(&unit.wake),
-                    schema_error: unit.schema_error.clone(),
-                }),
+                    unit.pool.clone(),
+                    Arc::clone(&unit.wake),
+                    unit.schema_error.clone(),
+                )),
                 None => Arc::new(make(entry)),
             };
             (unit.entry.unit.clone(), unit)

@@ -1,10 +1,14 @@
-//! Extracts a unit's ledger from the database into the auditor's input model.
+//! Extracts a ledger from the database into the auditor's input model.
+//!
+//! After a split, an account's history is in the general ledger of one unit and its balance in another. Such a family of
+//! units is extracted as one ledger.
 
 use std::collections::{BTreeMap, HashMap};
 
+use dujiang_api::Slot;
 use dujiang_bank_auditor::input::{
     Account, AuditInput, BookingEntity, Clearing, Entry, Exchanges, Kind, Product, Receivables,
-    ReportedBalance,
+    ReportedBalance, ReportedLine,
 };
 use dujiang_sdk::{BoundStatement, Failure, Transaction, TransactionBody, UnitContext};
 use jiff::civil::Date;
@@ -14,12 +18,14 @@ use tokio_postgres::Row;
 use super::agreements::{Class, StoredAgreement, in_force};
 use super::conditions::{self, AccountOpening, Launch};
 use super::queries::{
-    self, AUDIT_ENTRIES_QUERY, AUDIT_SNAPSHOT_QUERIES, announced, closing, currency, exchange, exchange_rate,
-    holidays, kind, line, number, parse_gl_key, rate, risk,
+    self, AUDIT_ENTRIES_QUERY, AUDIT_SNAPSHOT_QUERIES, FAMILY, announced, closing, currency, exchange,
+    exchange_rate, holidays, kind, line, number, parse_gl_key, rate, risk,
 };
 
 /// Entries per read; fits well within the transaction timeout.
 const PAGE: i64 = 50_000;
+/// The position of the unclosed days' entries in [`AUDIT_SNAPSHOT_QUERIES`].
+const LATER_ENTRIES: usize = 6;
 /// Internal accounts for transfers between units and banks, carried by the centre.
 const SETTLEMENT_ACCOUNTS: [(&str, &str); 4] =
     [("in_transit", "300101"), ("clearing", "300104"), ("nostro", "100302"), ("suspense", "224101")];
@@ -33,7 +39,7 @@ const RETAINED: &str = "410401";
 /// The settlement member, and the head-office branch of every member.
 const CENTRE: &str = "0000";
 
-/// The auditor's input for one unit. It excludes the clearing system's payment list.
+/// The auditor's input for one unit or family. It excludes the clearing system's payment list.
 #[derive(Debug)]
 pub struct AuditExtract {
     /// The ledger data.
@@ -46,16 +52,100 @@ pub struct AuditExtract {
 }
 
 impl AuditExtract {
-    /// Extracts a unit's ledger.
-    pub async fn read(unit: &UnitContext) -> Result<Self, Failure> {
-        let mut extract = Self::from_snapshot(&unit.read(&Snapshot).await?)?;
-        let mut page = Page { through: extract.input.closed_through, after: 0 };
-        loop {
-            let rows = unit.read(&page).await?;
-            let Some(last) = rows.last() else { return Ok(extract) };
-            page.after = last.try_get("entry")?;
-            extract.add(&rows)?;
+    /// Groups units into families, each of which is audited as one ledger.
+    pub async fn families(units: Vec<UnitContext>) -> Result<Vec<Vec<UnitContext>>, Failure> {
+        let mut families = BTreeMap::<String, Vec<_>>::new();
+        for unit in units {
+            families.entry(unit.read(&Family).await?.try_get("id")?).or_default().push(unit);
         }
+        Ok(families.into_values().collect())
+    }
+
+    /// Extracts the ledger of a family.
+    ///
+    /// # Errors
+    /// If one of its units is missing or being split, or their last closed days differ.
+    pub async fn read(family: &[UnitContext]) -> Result<Self, Failure> {
+        let mut whole: Option<Self> = None;
+        let mut later = Vec::new();
+        for (index, unit) in family.iter().enumerate() {
+            let row = unit.read(&Family).await?;
+            let is_present = |slot: i32| {
+                let slot = u16::try_from(slot).ok().and_then(Slot::new);
+                family.iter().any(|member| slot.is_some_and(|slot| member.unit().owns(slot)))
+            };
+            if row.try_get("is_splitting")?
+                || !row.try_get::<_, Vec<i32>>("slots")?.into_iter().all(is_present)
+            {
+                return Err(Failure::internal(
+                    "the unit was split; wait for the cleanup, and connect to the homes of all its parts",
+                ));
+            }
+            let mut snapshot = unit.read(&Snapshot).await?;
+            later.push(std::mem::take(&mut snapshot[LATER_ENTRIES]));
+            let mut part = Self::from_snapshot(&snapshot)?;
+            for closing in &mut part.input.closings {
+                closing.last_entry = family_number(closing.last_entry, index, family);
+            }
+            whole = Some(match whole {
+                Some(whole) => whole.merge(part)?,
+                None => part,
+            });
+        }
+        let mut whole = whole.ok_or_else(|| Failure::internal("the family has no unit"))?;
+        for ((index, unit), mut rows) in family.iter().enumerate().zip(later) {
+            let (first, mut page) =
+                (whole.input.entries.len(), Page { through: whole.input.closed_through, after: 0 });
+            loop {
+                whole.add(&rows)?;
+                rows = unit.read(&page).await?;
+                let Some(last) = rows.last() else { break };
+                page.after = last.try_get("entry")?;
+            }
+            for entry in &mut whole.input.entries[first..] {
+                entry.number = family_number(entry.number, index, family);
+            }
+        }
+        Ok(whole)
+    }
+
+    /// Adds the accounts and totals of another unit of the family. Both have the same reference data.
+    fn merge(mut self, Self { input: other, skipped, indexes }: Self) -> Result<Self, Failure> {
+        let input = &mut self.input;
+        if input.closed_through != other.closed_through {
+            return Err(Failure::internal(
+                "the parts of a split unit have closed different days; repeat the audit later",
+            ));
+        }
+        self.indexes
+            .extend(indexes.into_iter().map(|(account, index)| (account, input.accounts.len() + index)));
+        for (product, count) in skipped {
+            *self.skipped.entry(product).or_default() += count;
+        }
+        input.accounts.extend(other.accounts);
+        input.balances.extend(other.balances);
+        input.conditions.extend(other.conditions);
+        input.exchanges.deals.extend(other.exchanges.deals);
+        if let Some((own, other)) = input.receivables.as_mut().zip(other.receivables) {
+            own.restricted.extend(other.restricted);
+            own.dormant.extend(other.dormant);
+        }
+        for (own, other) in input.closings.iter_mut().zip(other.closings) {
+            own.last_entry = own.last_entry.max(other.last_entry);
+        }
+        for line in other.trial {
+            let is_same = |own: &&mut ReportedLine| {
+                (&own.entity, own.currency, &own.code) == (&line.entity, line.currency, &line.code)
+            };
+            match input.trial.iter_mut().find(is_same) {
+                Some(own) => {
+                    (own.debits_minor, own.credits_minor) =
+                        (own.debits_minor + line.debits_minor, own.credits_minor + line.credits_minor);
+                }
+                None => input.trial.push(line),
+            }
+        }
+        Ok(self)
     }
 
     /// Builds the extract from the results of [`AUDIT_SNAPSHOT_QUERIES`], without the entries of closed days.
@@ -247,11 +337,26 @@ impl AuditExtract {
     }
 }
 
+/// An entry number that is unique in a family. It keeps each account's order, because a new unit continues the sequence.
+fn family_number(number: u64, index: usize, family: &[UnitContext]) -> u64 {
+    number * family.len() as u64 + index as u64
+}
+
 /// All versions and launches of a product.
 #[derive(Default)]
 struct ProductHistory {
     versions: Vec<Value>,
     launches: Vec<Launch>,
+}
+
+/// Reads [`FAMILY`].
+struct Family;
+
+impl TransactionBody for Family {
+    type Output = Row;
+    async fn run(&self, tx: &Transaction) -> Result<Row, Failure> {
+        tx.query_one(FAMILY, &[]).await
+    }
 }
 
 /// Reads everything except the entries of closed days.

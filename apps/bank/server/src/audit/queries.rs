@@ -21,7 +21,8 @@ macro_rules! entries {
                 CASE kind WHEN 'payment_out' THEN posting::text WHEN 'payment_settled' THEN peer_posting::text
                     WHEN 'payment_return' THEN reverses::text WHEN 'payment_in' THEN transaction_id END AS payment,
                 CASE WHEN kind IN ('transit_return', 'payment_return', 'fee') THEN reverses::text END AS gives_back
-            FROM entries JOIN postings USING (posting) LEFT JOIN payments_in USING (posting) ",
+            FROM entries JOIN postings USING (posting) LEFT JOIN payments_in USING (posting)
+            WHERE entry > (SELECT inherited_through()) ",
             $which
         )
     };
@@ -88,17 +89,22 @@ pub const AUDIT_SNAPSHOT_QUERIES: [&str; 13] = [
     "SELECT day, last_entry FROM closed_days ORDER BY day",
     "SELECT gl, currency, sum(debits_minor)::bigint AS debits, sum(credits_minor)::bigint AS credits
     FROM turnovers GROUP BY gl, currency",
-    entries!("WHERE entries.booking_day > coalesce((SELECT max(day) FROM closed_days), '-infinity')"),
+    entries!("AND entries.booking_day > coalesce((SELECT max(day) FROM closed_days), '-infinity')"),
     "SELECT name, greatest(first_day, received_on + 1) AS since, document FROM announced_tables ORDER BY name, first_day",
     "SELECT currency, since, buying, selling FROM exchange_rates ORDER BY currency, since",
-    "SELECT posting::text AS posting, created_at, bought_at, sold_at FROM exchanges JOIN postings USING (posting)",
+    "SELECT posting::text AS posting, created_at, bought_at, sold_at FROM exchanges JOIN postings USING (posting)
+    WHERE first_entry > (SELECT inherited_through())",
     RESTRICTED_DEBTORS,
     DORMANT,
     "SELECT code, version, first_day, audience FROM product_launches ORDER BY code, launch",
 ];
+/// What a unit shares with those that it was split from or into: their ID, and one slot of each.
+pub(super) const FAMILY: &str = "
+    SELECT id, ARRAY(SELECT lower(lost) FROM splits) AS slots, EXISTS (SELECT FROM splits WHERE NOT is_cleaned_up) AS is_splitting
+    FROM journal_id";
 /// Immutable entries of closed days. Parameters: last day, entry cursor, limit.
 pub const AUDIT_ENTRIES_QUERY: &str =
-    entries!("WHERE entries.booking_day <= $1::date AND entry > $2 ORDER BY entry LIMIT $3");
+    entries!("AND entries.booking_day <= $1::date AND entry > $2 ORDER BY entry LIMIT $3");
 
 pub(super) fn currency(row: &Row) -> Result<Currency, Failure> {
     let code: &str = row.try_get("currency")?;

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::error::Error;
 use std::io::Write as _;
+use std::path::PathBuf;
 
 use dujiang_bank::AuditExtract;
 use dujiang_bank_auditor::{Report, audit};
@@ -15,8 +16,15 @@ use super::local_units::LocalUnits;
 #[command(after_help = "Examples:
   dujiang-bank audit --units DATA/dc/DC/units.json --secret DATA/secret --identity DATA/dc/DC/identity/application-bank.pem")]
 pub(crate) struct Args {
-    #[command(flatten)]
-    home: LocalUnits,
+    /// The units file written by the agent. Repeat the three options for each data center with a part of a split unit.
+    #[arg(long, value_name = "FILE", required = true)]
+    units: Vec<PathBuf>,
+    /// File with the platform's secret.
+    #[arg(long, value_name = "FILE", required = true)]
+    secret: Vec<PathBuf>,
+    /// The bank's certificate bundle for that data center.
+    #[arg(long, value_name = "FILE", required = true)]
+    identity: Vec<PathBuf>,
     /// Output format.
     #[arg(short, long, value_enum, default_value_t)]
     output: Format,
@@ -27,7 +35,7 @@ enum Format {
     /// Human-readable text.
     #[default]
     Text,
-    /// One JSON document with the findings by unit.
+    /// One JSON document with the findings by unit. The parts of a split unit share the key `A+B`.
     Json,
 }
 
@@ -71,22 +79,29 @@ impl Audit {
 }
 
 pub(crate) async fn run(args: Args) -> Result<(), Box<dyn Error>> {
-    let mut audits = BTreeMap::new();
-    for unit in args.home.units().await? {
-        let name = unit.unit().name().to_string();
-        let extract = AuditExtract::read(&unit).await.map_err(|error| format!("{name}: {error}"))?;
-        audits.insert(name, Audit::of(extract));
+    if args.units.len() != args.secret.len() || args.units.len() != args.identity.len() {
+        return Err("--units, --secret and --identity must be given equally often".into());
+    }
+    let (mut primaries, mut audits, mut errors) = (Vec::new(), BTreeMap::new(), Vec::new());
+    for ((units, secret), identity) in args.units.into_iter().zip(args.secret).zip(args.identity) {
+        match (LocalUnits { units, secret, identity }).units().await {
+            Ok(found) => primaries.extend(found),
+            Err(error) => errors.push(error.to_string()),
+        }
+    }
+    for family in AuditExtract::families(primaries).await? {
+        let name = family.iter().map(|unit| unit.unit().name().as_str()).collect::<Vec<_>>().join("+");
+        match AuditExtract::read(&family).await {
+            Ok(extract) => drop(audits.insert(name, Audit::of(extract))),
+            Err(error) => errors.push(format!("{name}: {error}")),
+        }
     }
     if args.output == Format::Json {
         writeln!(std::io::stdout(), "{}", serde_json::to_string(&audits)?)?;
     } else {
         audits.iter().try_for_each(|(unit, audit)| audit.print(unit))?;
     }
-    let failed: Vec<&str> =
-        audits.iter().filter(|(_, audit)| !audit.report.is_clean()).map(|(unit, _)| unit.as_str()).collect();
-    if failed.is_empty() {
-        Ok(())
-    } else {
-        Err(format!("the audit of {} found discrepancies", failed.join(", ")).into())
-    }
+    let failed = audits.iter().filter(|(_, audit)| !audit.report.is_clean());
+    errors.extend(failed.map(|(unit, _)| format!("the audit of {unit} found discrepancies")));
+    if errors.is_empty() { Ok(()) } else { Err(errors.join("; ").into()) }
 }

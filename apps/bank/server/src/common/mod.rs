@@ -7,4 +7,5 @@ pub(crate) mod clock;
 pub(crate) mod errors;
 pub(crate) mod input;
 pub(crate) mod rows;
+pub(crate) mod split;
 pub(crate) mod visibility_barrier;

@@ -275,7 +275,7 @@ impl Task {
         key: &str,
         officer: Option<&str>,
     ) -> Result<StoredResponse, Failure> {
-        let peers = || PeerUnits::of(context);
+        let (unit, peers) = (context.unit(), || PeerUnits::of(context));
         let post = |kind, amount, text, value_day| {
             post(tx, PostingInstruction::new(key, kind, amount, text), value_day)
         };
@@ -287,7 +287,7 @@ impl Task {
                 post(InstructionKind::Withdrawal { from }, amount, text, value_day).await
             }
             &Self::Transfer { from, to, amount, ref text, value_day } => {
-                let same_unit = context.unit().owns(to.slot());
+                let same_unit = unit.owns(to.slot());
                 post(InstructionKind::Transfer { from, to, same_unit }, amount, text, value_day).await
             }
             &Self::Payment { from, ref to, amount, ref text } => {
@@ -306,8 +306,8 @@ impl Task {
             Self::Customer { customer, name, member } => {
                 PutCustomer { customer, name, member: member.as_deref() }.run(tx).await
             }
-            Self::Reversal { account, posting, text } => {
-                ReversePosting { account: *account, posting: *posting, text, key, principal }.run(tx).await
+            &Self::Reversal { account, posting, ref text } => {
+                ReversePosting { account, posting, text, key, principal, unit }.run(tx).await
             }
             Self::Block { account, scope, reason, note, amount, until } => {
                 let (account, scope, reason) = (*account, *scope, *reason);

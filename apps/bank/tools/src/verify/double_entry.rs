@@ -21,7 +21,6 @@ pub(super) fn check(ledger: &Ledger, violations: &mut Violations) {
     check_balances(ledger, violations);
     check_conserved(ledger, violations);
     check_reversals(ledger, violations);
-    check_ownership(ledger, violations);
 }
 
 fn check_balanced(ledger: &Ledger, id: Uuid, posting: &Posting, violations: &mut Violations) {
@@ -199,7 +198,8 @@ fn check_reversals(ledger: &Ledger, violations: &mut Violations) {
     }
 }
 
-fn check_ownership(ledger: &Ledger, violations: &mut Violations) {
+/// Checks that each account is in the unit that owns its slot.
+pub(super) fn check_ownership(ledger: &Ledger, violations: &mut Violations) {
     for (number, account) in &ledger.accounts {
         let slot = number.parse::<AccountNumber>().map(AccountNumber::slot);
         let problem = match slot {

@@ -6,6 +6,7 @@
 mod clearing;
 mod cross_unit;
 mod double_entry;
+mod family;
 mod holds;
 mod reconciliation;
 mod report;
@@ -71,7 +72,11 @@ pub async fn verify(
     }
     progress("checking");
 
-    let journal = check(&all, journal, &options.lost, options.complete_history, &mut violations);
+    for ledger in &all {
+        double_entry::check_ownership(ledger, &mut violations);
+    }
+    let journal =
+        check(&family::merge(all), journal, &options.lost, options.complete_history, &mut violations);
     Ok(Report {
         units,
         journal,

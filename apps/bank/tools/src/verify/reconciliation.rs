@@ -127,7 +127,10 @@ fn check_payment(
                 format!("{key} requested {:?} and posting {id} differs: {difference}", operation.request);
             violations.add(Rule::Altered, Some(&ledger.unit), message);
         }
-        if ledger.unit != operation.unit {
+        // An upgrade or a split may have replaced the unit since the request.
+        if ledger.unit != operation.unit
+            && all.iter().any(|it| it.unit == operation.unit && it.family.is_none())
+        {
             let message = format!("{key} was for {} and posting {id} is here", operation.unit);
             violations.add(Rule::Misplaced, Some(&ledger.unit), message);
         }
@@ -162,7 +165,11 @@ fn compare(all: &[Ledger], operation: &Operation, posting: &Posting) -> Result<(
         }
         Request::Transfer { from, to, amount: expected }
         | Request::Capture { account: from, to, amount: expected, .. } => {
-            let kind = if owner(all, from) == owner(all, to) { "transfer" } else { "transfer_out" };
+            let (payer, payee) = (owner(all, from), owner(all, to));
+            // Within a family, the kind depends on whether the transfer preceded the split.
+            let was_split =
+                payer.is_some_and(|index| all[index].family.is_some()) && posting.kind == "transfer_out";
+            let kind = if payer == payee && !was_split { "transfer" } else { "transfer_out" };
             differs("kind", kind, &posting.kind)?;
             differs("payer", from, &posting.account)?;
             differs("payee", to, posting.to_account.as_deref().unwrap_or("(none)"))?;

@@ -32,6 +32,8 @@ pub(super) struct Ledger {
     pub(super) unit: UnitId,
     /// Slots it owns.
     pub(super) slots: Vec<SlotRange>,
+    /// The ID that it shares with the units that it was split from or into; `None` if it was never split.
+    pub(super) family: Option<String>,
     /// False until the bank has created its tables.
     pub(super) initialized: bool,
     /// Customer numbers.
@@ -192,6 +194,7 @@ pub(super) async fn read(primary: &Primary) -> Result<Ledger, Failure> {
     let mut ledger = Ledger {
         unit: primary.unit.clone(),
         slots: primary.slots.clone(),
+        family: None,
         initialized: primary.is_initialized().await?,
         customers: BTreeSet::new(),
         accounts: BTreeMap::new(),
@@ -205,6 +208,9 @@ pub(super) async fn read(primary: &Primary) -> Result<Ledger, Failure> {
     if !ledger.initialized {
         return Ok(ledger);
     }
+    ledger.family = primary
+        .value("the splits", "SELECT (SELECT id FROM journal_id WHERE EXISTS (SELECT FROM splits))", &[])
+        .await?;
     for_each_row(primary, "customers", "SELECT customer FROM customers", |row| {
         ledger.customers.insert(row.try_get(0)?);
         Ok(())

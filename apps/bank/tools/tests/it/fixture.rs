@@ -18,6 +18,8 @@ const TABLES: &str = "
     CREATE SCHEMA dujiang;
     CREATE TABLE dujiang.fence (unit text, epoch bigint);
     INSERT INTO dujiang.fence VALUES ('u', 1);
+    CREATE TABLE journal_id (id text);
+    CREATE TABLE splits ();
     CREATE TABLE customers (customer text, name text);
     CREATE TABLE accounts (account text, customer text, currency text, limit_minor bigint, balance_minor bigint,
         held_minor bigint NOT NULL DEFAULT 0);

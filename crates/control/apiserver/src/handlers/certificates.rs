@@ -6,7 +6,7 @@ use axum::extract::{Extension, State};
 use dujiang_api::host::HostSpec;
 use dujiang_api::protocol::{Certificate, CertificatesReply, CertificatesRequest, HostKeys, Secret};
 use dujiang_api::{AppId, Code, HostId};
-use dujiang_pki::{Keyring, Peer, Role, SpiffeId};
+use dujiang_pki::{Keyring, Peer, Role, SpiffeId, credential_name};
 
 use crate::body::Json;
 use crate::error::{ApiError, ApiResult};
@@ -71,15 +71,16 @@ pub(super) async fn keyring(
     let ((host, spec), cache) = (host_of(&app, &peer)?, app.cache());
     let local = cache.units.iter().filter(|(_, unit)| unit.status.placement_on(&host).is_some());
     let master = Keyring::new(app.trust.secret.0.as_bytes());
-    let mut keys = master.export(local.map(|(name, unit)| (name, &unit.spec.application)));
+    let mut keys = master
+        .export(local.map(|(name, unit)| (name, &unit.spec.application, unit.status.password_generation)));
     for (name, unit) in &cache.units {
-        let role = unit.spec.application.as_str();
+        let role = credential_name(unit.spec.application.as_str(), unit.status.password_generation);
         if cache.applications.get(&unit.spec.application).is_some_and(|it| it.spec.has_sidecars_in(&spec.dc))
         {
             keys.passwords
                 .entry(name.clone())
                 .or_default()
-                .insert(role.to_owned(), Secret(master.password(name, role)));
+                .insert(role.clone(), Secret(master.password(name, &role)));
         }
     }
     for (name, _) in cache.applications.iter().filter(|(_, it)| it.spec.data_centers.contains(&spec.dc)) {
@@ -117,7 +118,7 @@ fn authorize(app: &App, peer: &Peer, host: &HostSpec, name: &SpiffeId) -> ApiRes
                 _ => deny("the application does not run in this data center"),
             }
         }
-        Role::Control | Role::Operator | Role::Joiner | Role::ReadOnly => {
+        Role::Control | Role::Operator | Role::Joiner | Role::ReadOnly | Role::Dba => {
             deny("agents cannot request certificates for this role")
         }
     }

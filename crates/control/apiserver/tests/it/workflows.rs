@@ -22,7 +22,14 @@ use crate::tenants::make_cloud;
 /// The workflows whose steps act on Incus, which `incus.rs` tests.
 const ENGINE_WORKFLOWS: [&str; 3] = ["restore-snapshot", "drain-member", "undrain-member"];
 /// These need real agents and databases. The whole-platform tests run them, but do not fail each step.
-const DATABASE_WORKFLOWS: [&str; 8] = [
+const DATABASE_WORKFLOWS: [&str; 15] = [
+    "grant-write-access",
+    "finalize-upgrade",
+    "migrate",
+    "roll-back-upgrade",
+    "rotate-credentials",
+    "split-unit",
+    "upgrade-database",
     "activate-copy",
     "backup",
     "cancel-session",

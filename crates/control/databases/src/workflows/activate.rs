@@ -13,17 +13,16 @@ use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_apiserver::state::App;
 use dujiang_apiserver::unit_state::ObservedState;
 use dujiang_database::discard::DiscardReport;
-use dujiang_database::operation::{ActivateCopy, DeleteCopy, UpdateDatabase};
+use dujiang_database::operation::{ActivateCopy, DeleteCopy};
 use dujiang_database::report::{DatabaseCopy, REPLACED_COPY_PREFIX};
 use dujiang_unit::controller::{activate, check_activation};
 use dujiang_workflow::{Progress, Step};
-use jiff::SignedDuration;
-use jiff::Timestamp;
+use jiff::{SignedDuration, Timestamp};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::time::timeout;
 
-use super::steps::{APPROVAL_TTL, check_exclusive, stored, wait};
+use super::steps::{APPROVAL_TTL, EXCLUSIVE, check_exclusive, check_unlinked, stored, wait};
 use crate::agents::{self, rejected};
 use crate::discard;
 
@@ -127,7 +126,19 @@ async fn preflight(
     unit: &Unit,
     ActivateCopy { database, copy, dc, as_of }: &ActivateCopy,
 ) -> ApiResult<DatabaseCopy> {
-    check_exclusive(app, database, &[UpdateDatabase::TYPE, DeleteCopy::TYPE], None)?;
+    let conflicts: Vec<_> = EXCLUSIVE
+        .iter()
+        .copied()
+        .filter(|kind| *kind != ActivateCopy::TYPE)
+        .chain([DeleteCopy::TYPE])
+        .collect();
+    check_exclusive(app, database, &conflicts, None)?;
+    check_unlinked(unit)?;
+    if let Some(at) = unit.status.ownership.as_ref().and_then(|it| it.changed_at).filter(|at| as_of < at) {
+        return Err(rejected(format!(
+            "the slots of {database} changed at {at}, so the copy holds other slots; restore a later time"
+        )));
+    }
     check_activation(&ObservedState::of(app, unit).view(unit, None), dc).map_err(rejected)?;
     let view = agents::view(app, unit).await?;
     let found =

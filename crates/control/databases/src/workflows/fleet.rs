@@ -7,22 +7,23 @@ use dujiang_access::Action;
 use dujiang_api::UnitId;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
 use dujiang_api::selector::Selector;
-use dujiang_api::unit::UnitSpec;
+use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::validation::join;
 use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiError;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::child_operation;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, child_operation};
 use dujiang_apiserver::state::App;
-use dujiang_database::operation::{FleetJob, FleetOperation, FleetProgress, WaveMember};
+use dujiang_database::operation::{
+    FleetJob, FleetOperation, FleetProgress, RollBackUpgrade, UpgradeDatabase, WaveMember,
+};
 use dujiang_workflow::{Progress, Step};
 use jiff::Timestamp;
 use serde_json::json;
 
-use super::steps::{APPROVAL_TTL, require_repository, stored};
-use super::update;
-use crate::agents::rejected;
+use super::steps::{change_approval, require_repository, stored};
+use super::transfer_plan::preflight;
+use super::{migrate, update};
+use crate::agents::{self, rejected};
 
 /// A wave starts in one store transaction.
 const WAVE_SIZE_MAX: u16 = 32;
@@ -59,12 +60,17 @@ impl Workflow for FleetWorkflow {
             )));
         }
         let count = select(&ctx.app, params)?.len();
-        let FleetJob::Update(change) = &params.job else {
-            return Ok(Admission::new(format!("{count} units: {}", params.job.name())));
+        let summary = match &params.job {
+            FleetJob::Backup | FleetJob::FullBackup | FleetJob::Verify | FleetJob::Rotate => {
+                return Ok(Admission::new(format!("{count} units: {}", params.job.name())));
+            }
+            FleetJob::Update(change) => update::validate(change).map(|()| change.to_string())?,
+            FleetJob::Upgrade(version) => format!("upgrade to PostgreSQL {version}"),
+            FleetJob::RollBack => "roll back the upgrade".to_owned(),
+            FleetJob::Finalize => "finalize the upgrade".to_owned(),
+            FleetJob::Migrate(plan) => migrate::describe(&ctx.app, plan).await?,
         };
-        update::validate(change)?;
-        let approval = ctx.app.policies.spec().approve_moves.then_some(APPROVAL_TTL);
-        Ok(Admission::new(format!("{count} units: {change}")).approval(approval))
+        Ok(Admission::new(format!("{count} units: {summary}")).approval(change_approval(&ctx.app)))
     }
 
     async fn run(
@@ -91,11 +97,18 @@ fn select(app: &App, params: &FleetOperation) -> ApiResult<Vec<UnitId>> {
     let selector: Selector =
         params.selector.parse().map_err(|error| ApiError::invalid(format!("params.selector: {error}")))?;
     let cache = app.cache();
-    let units = cache.units.iter().filter(|(_, unit)| selector.matches(&unit.metadata.labels));
+    let applies_to = |unit: &Unit| match &params.job {
+        _ if unit.spec.slots.is_empty() => false,
+        FleetJob::RollBack | FleetJob::Finalize => unit.status.link().is_some_and(|link| link.is_upgrade),
+        FleetJob::Migrate(plan) => unit.spec.application == plan.application,
+        _ => true,
+    };
+    let units =
+        cache.units.iter().filter(|(_, unit)| selector.matches(&unit.metadata.labels) && applies_to(unit));
     let units: Vec<UnitId> = units.map(|(id, _)| id.clone()).collect();
     if units.is_empty() || units.len() > UNITS_MAX {
         return Err(rejected(format!(
-            "the selector matches {} units; it must match 1 to {UNITS_MAX}",
+            "the selector matches {} units to which the job applies; it must match 1 to {UNITS_MAX}",
             units.len()
         )));
     }
@@ -106,14 +119,28 @@ async fn check_next(app: &App, job: &FleetJob, progress: &mut FleetProgress) -> 
     let Some(WaveMember { unit, .. }) = progress.waves.iter().flatten().nth(progress.checked) else {
         return Ok(Progress::Done);
     };
-    match job {
-        FleetJob::Update(change) => {
-            update::preflight(app, &app.require::<UnitSpec>(unit.as_str()).await?, change).await?;
+    let (database, record) = (unit.clone(), app.require::<UnitSpec>(unit.as_str()).await?);
+    match resolve(app, job, unit).await? {
+        FleetJob::Backup | FleetJob::FullBackup | FleetJob::Verify => {
+            drop(require_repository(app, unit).await?);
         }
-        _ => drop(require_repository(app, unit).await?),
+        FleetJob::Update(change) => update::preflight(app, &record, &change).await?,
+        FleetJob::Upgrade(version) => {
+            drop(preflight(app, &UpgradeDatabase { database, version, into: None }).await?);
+        }
+        FleetJob::RollBack => drop(preflight(app, &RollBackUpgrade { database }).await?),
+        FleetJob::Migrate(plan) => drop(migrate::pending(app, &record, &plan).await?),
+        FleetJob::Finalize | FleetJob::Rotate => {}
     }
     progress.checked += 1;
     Ok(Progress::Waiting)
+}
+
+/// The job for one unit: an upgrade within its major version is an update.
+async fn resolve(app: &App, job: &FleetJob, id: &UnitId) -> ApiResult<FleetJob> {
+    let FleetJob::Upgrade(version) = job else { return Ok(job.clone()) };
+    let running = agents::running_version(app, &app.require::<UnitSpec>(id.as_str()).await?).await?;
+    Ok(FleetJob::upgrade(&running, version))
 }
 
 /// Starts the next wave, or records the outcomes of the current one.
@@ -149,7 +176,7 @@ async fn advance(
         let Some(name) = &member.operation else {
             let child = child_operation(
                 operation,
-                job.for_unit(&member.unit),
+                resolve(&ctx.app, job, &member.unit).await?.for_unit(&member.unit),
                 &format!("{} {}", job.name(), member.unit),
             );
             ctx.txn.save(&child)?;

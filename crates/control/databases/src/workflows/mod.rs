@@ -4,18 +4,33 @@ mod activate;
 mod backup;
 mod cancel_session;
 mod delete_copy;
+mod finalize;
 mod fleet;
+mod migrate;
 mod restore;
+mod rotate;
 mod steps;
+mod transfer;
+mod transfer_plan;
 mod update;
 mod verify;
+pub(crate) mod write_access;
+
+use dujiang_database::operation::{RollBackUpgrade, SplitUnit, UpgradeDatabase};
 
 pub(crate) fn register(workflows: &mut dujiang_apiserver::operations::Workflows) {
     workflows.register::<activate::ActivateWorkflow>();
     workflows.register::<backup::BackupWorkflow>();
     workflows.register::<cancel_session::CancelSessionWorkflow>();
     workflows.register::<delete_copy::DeleteCopyWorkflow>();
+    workflows.register::<finalize::FinalizeWorkflow>();
     workflows.register::<fleet::FleetWorkflow>();
+    workflows.register::<migrate::MigrateWorkflow>();
+    workflows.register::<rotate::RotateWorkflow>();
+    workflows.register::<transfer::TransferWorkflow<RollBackUpgrade>>();
+    workflows.register::<transfer::TransferWorkflow<SplitUnit>>();
+    workflows.register::<transfer::TransferWorkflow<UpgradeDatabase>>();
+    workflows.register::<write_access::WriteAccessWorkflow>();
     workflows.register::<restore::RestoreWorkflow>();
     workflows.register::<update::UpdateWorkflow>();
     workflows.register::<verify::VerifyWorkflow>();

@@ -3,12 +3,16 @@
 use std::time::Duration;
 
 use dujiang_api::backup::BackupRepositorySpec;
-use dujiang_api::operation::{Operation, OperationState};
+use dujiang_api::operation::{Operation, OperationState, Params as _};
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_api::{DcId, UnitId};
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::state::App;
-use dujiang_database::command::{Command, JobRequest};
+use dujiang_database::command::{Command, JobRequest, TransferCommand};
+use dujiang_database::operation::{
+    ActivateCopy, FinalizeUpgrade, MigrateDatabase, RollBackUpgrade, SplitUnit, UpdateDatabase,
+    UpgradeDatabase,
+};
 use dujiang_database::report::BackupStatus;
 use dujiang_database::series::{RecoveryTarget, Series, describe_windows};
 use dujiang_workflow::Progress;
@@ -28,6 +32,52 @@ pub(super) const COPY_TIMEOUT_S: u64 = 24 * 3600;
 const PAUSE: Duration = Duration::from_millis(250);
 /// Bounds an operation's record if the reason for waiting keeps changing.
 const WAITING_EVENTS_MAX: usize = 200;
+
+/// The operations of which only one may change a unit's database at a time.
+pub(super) const EXCLUSIVE: &[&str] = &[
+    ActivateCopy::TYPE,
+    FinalizeUpgrade::TYPE,
+    MigrateDatabase::TYPE,
+    RollBackUpgrade::TYPE,
+    SplitUnit::TYPE,
+    UpdateDatabase::TYPE,
+    UpgradeDatabase::TYPE,
+];
+
+/// The approval that a change of a serving database needs. It follows the policy for moves.
+pub(super) fn change_approval(app: &App) -> Option<Duration> {
+    app.policies.spec().approve_moves.then_some(APPROVAL_TTL)
+}
+
+/// Fails if the unit replicates with another.
+pub(super) fn check_unlinked(unit: &Unit) -> ApiResult<()> {
+    let (name, Some(link)) = (unit.name(), unit.status.link()) else { return Ok(()) };
+    let remedy = if link.is_upgrade {
+        format!("run `dujiang db upgrade finalize {name}`")
+    } else {
+        "wait for the operation".to_owned()
+    };
+    Err(rejected(format!("{name} replicates with {}; {remedy} first", link.peer)))
+}
+
+/// The command that runs a step on the unit's current primary, under its current record.
+pub(super) fn on_primary(unit: &Unit, step: TransferCommand) -> Command {
+    Command::Transfer { revision: unit.metadata.revision, epoch: unit.status.epoch, step }
+}
+
+/// Runs a step that must eventually succeed, on whichever replica is the primary. Failures are recorded and retried.
+pub(super) async fn retry_on_primary(
+    app: &App,
+    operation: &mut Operation,
+    id: &UnitId,
+    step: TransferCommand,
+) -> ApiResult<Progress> {
+    let unit = app.require::<UnitSpec>(id.as_str()).await?;
+    match run_job::<()>(app, operation, (&unit, &unit.status.home), on_primary(&unit, step)).await {
+        Ok(done) => Ok(done.map_or(Progress::Waiting, |()| Progress::Done)),
+        Err(error) => Ok(wait(operation, error.0.detail).await),
+    }
+}
 
 /// Records why a step waits, unless the last event does, and delays the next attempt.
 pub(super) async fn wait(operation: &mut Operation, reason: String) -> Progress {

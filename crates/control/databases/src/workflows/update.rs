@@ -5,20 +5,18 @@
 
 use async_trait::async_trait;
 use dujiang_access::Action;
-use dujiang_api::operation::{Move, Operation, OperationSpec, Params as _};
+use dujiang_api::operation::{Move, Operation, OperationSpec};
 use dujiang_api::report::ReplicaState;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_api::validation::join;
 use dujiang_api::{DcId, FieldErrors, UnitId, parameters};
 use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiError;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::child_operation;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow, child_operation};
 use dujiang_apiserver::state::App;
 use dujiang_apiserver::unit_state::ObservedState;
 use dujiang_database::command::{Command, JobRequest};
-use dujiang_database::operation::{ActivateCopy, DatabaseChange, UpdateDatabase};
+use dujiang_database::operation::{DatabaseChange, UpdateDatabase};
 use dujiang_database::report::DatabaseView;
 use dujiang_unit::controller::{check_standby_restart, move_rejection};
 use dujiang_workflow::{Progress, Step};
@@ -26,10 +24,9 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 
-use super::steps::{APPROVAL_TTL, check_exclusive, stored, wait};
+use super::steps::{EXCLUSIVE, change_approval, check_exclusive, stored, wait};
 use crate::agents::{self, rejected};
 
-const CONFLICTS: &[&str] = &[UpdateDatabase::TYPE, ActivateCopy::TYPE];
 /// Two moves are needed. More mean that they keep failing.
 const MOVES_MAX: usize = 6;
 
@@ -79,10 +76,9 @@ impl Workflow for UpdateWorkflow {
         UpdateDatabase { database, change }: &UpdateDatabase,
     ) -> ApiResult<Admission> {
         validate(change)?;
-        check_exclusive(&ctx.app, database, CONFLICTS, None)?;
+        check_exclusive(&ctx.app, database, EXCLUSIVE, None)?;
         ctx.app.require::<UnitSpec>(database.as_str()).await?;
-        let approval = ctx.app.policies.spec().approve_moves.then_some(APPROVAL_TTL);
-        Ok(Admission::new(format!("{database}: {change}")).approval(approval))
+        Ok(Admission::new(format!("{database}: {change}")).approval(change_approval(&ctx.app)))
     }
 
     async fn run(
@@ -93,7 +89,7 @@ impl Workflow for UpdateWorkflow {
     ) -> ApiResult<Progress> {
         match step {
             UpdateStep::Preflight => {
-                check_exclusive(&ctx.app, database, CONFLICTS, Some(operation))?;
+                check_exclusive(&ctx.app, database, EXCLUSIVE, Some(operation))?;
                 preflight(&ctx.app, &ctx.app.require::<UnitSpec>(database.as_str()).await?, change).await?;
             }
             UpdateStep::Apply => {
@@ -137,15 +133,21 @@ pub(super) async fn preflight(app: &App, unit: &Unit, change: &DatabaseChange) -
     let running = running.ok_or_else(|| rejected(format!("the primary of {name} does not respond")))?;
     if parameters::major_version(running) != parameters::major_version(version) {
         return Err(rejected(format!(
-            "{name} runs PostgreSQL {running}, and major upgrades are not supported"
+            "{name} runs PostgreSQL {running}, so this needs the workflow upgrade-database"
         )));
     }
     if unit.spec.replicas.len() == 1 {
         return Err(rejected(no_standby(unit)));
     }
+    check_installed(app, unit, version).await
+}
+
+/// Fails unless the hosts of all replicas have a release of PostgreSQL.
+pub(super) async fn check_installed(app: &App, unit: &Unit, version: &str) -> ApiResult<()> {
+    let name = unit.name();
     for dc in &unit.spec.replicas {
         let installed: Vec<String> = agents::call(app, unit, dc, Command::ListVersions).await?;
-        if !installed.contains(version) {
+        if !installed.iter().any(|it| it == version) {
             let found = join(installed);
             return Err(rejected(format!(
                 "the host of {name} in {dc} lacks PostgreSQL {version}; it has {found}"

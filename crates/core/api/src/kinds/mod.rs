@@ -15,6 +15,7 @@ pub fn registry() -> Registry {
     registry.register::<crate::platform::ApplicationSpec>();
     registry.register::<crate::backup::BackupRepositorySpec>();
     registry.register::<crate::unit::UnitSpec>();
+    registry.register::<crate::migration::MigrationSetSpec>();
     registry.register::<crate::settings::ConfigSpec>();
     registry.register::<crate::settings::SecretSpec>();
     registry.register::<crate::publication::ApiSpec>();

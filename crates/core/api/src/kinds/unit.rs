@@ -63,13 +63,17 @@ impl Kind for UnitSpec {
             unverified: Vec::new(),
             version: None,
             activation: None,
+            ownership: None,
+            password_generation: 0,
         }
     }
 
     fn validate(new: &Unit, old: Option<&Unit>, others: &ResourceSet, errors: &mut FieldErrors) {
         let (spec, units) = (&new.spec, others.list::<Self>());
         validate_replicas(spec, others, errors);
-        validate_slots(spec, &units, errors);
+        if old.is_none_or(|old| old.spec.slots != spec.slots) {
+            validate_slots(spec, &units, errors);
+        }
         validate_port(spec, &units, others, errors);
         errors.range("spec.buffers_mb", spec.buffers_mb, BUFFERS_MB_MIN.into()..=u16::MAX.into());
         parameters::validate("spec.parameters", &spec.parameters, errors);
@@ -97,8 +101,16 @@ impl Kind for UnitSpec {
     }
 
     fn check_deletion(unit: &Unit) -> Result<(), String> {
+        if let Some(link) = unit.status.link() {
+            let (name, peer) = (unit.name(), &link.peer);
+            return Err(format!(
+                "{name} replicates with {peer}; cancel the operation, or run `dujiang db upgrade finalize {name}`"
+            ));
+        }
         // Gateways forward nothing to an initializing unit, and only an activation leads back to that phase.
-        if unit.status.phase == Phase::Initializing && unit.status.activation.is_none() {
+        if unit.spec.slots.is_empty()
+            || unit.status.phase == Phase::Initializing && unit.status.activation.is_none()
+        {
             return Ok(());
         }
         Err(format!(
@@ -207,6 +219,11 @@ fn validate_update(unit: &Unit, new: &UnitSpec, errors: &mut FieldErrors) {
         errors
             .add("spec.replicas", format!("{home} is the unit's home; move it before removing that replica"));
     }
+    errors.require(
+        old.slots == new.slots || !(old.slots.is_empty() || unit.status.link().is_some()),
+        "spec.slots",
+        "cannot change, because the unit takes part in an upgrade or a split",
+    );
     let ranges = &new.slots[..new.slots.len().min(SLOT_RANGES_MAX)];
     let is_kept = |slot| ranges.iter().any(|range| range.contains(slot));
     let is_covered =

@@ -50,6 +50,8 @@ pub fn activate(unit: &Unit, copy: &str, dc: &DcId, timeline: u32, now: Timestam
         home: dc.clone(),
         placement: unit.status.placement.clone(),
         version: unit.status.version.clone(),
+        ownership: unit.status.ownership.clone(),
+        password_generation: unit.status.password_generation,
         activation: Some(Activation { epoch, copy: copy.to_owned(), dc: dc.clone(), at: now }),
         reason: format!("the copy {copy} replaces the database"),
         ..status

@@ -6,6 +6,7 @@
 mod activation;
 mod change;
 mod failover;
+pub mod handover;
 mod health;
 mod moves;
 mod promotion;
@@ -23,7 +24,7 @@ pub use change::{Change, Decision, Effect};
 pub use failover::{automatic_target, check_force_promote, force, proven_candidate};
 pub use health::request_rebuild;
 pub(crate) use health::unfit_target;
-pub use moves::move_rejection;
+pub use moves::{move_rejection, undrained_gateways};
 pub use restored::{UNKNOWN_EPOCH, mark_stale};
 pub use standby_restart::check_standby_restart;
 pub use suspension::{check_suspend_sync, suspend_sync};
@@ -65,6 +66,7 @@ fn transition(view: &View, memory: &ControllerState) -> Decision {
             }),
         Phase::Serving => lost_home(view, memory)
             .or_else(|| cancel_forced_promotion(view))
+            .or_else(|| handover::expire(view))
             .or_else(|| reconfigure(view, memory))
             .or_else(|| release_host(view))
             .or_else(|| begin_move(view))

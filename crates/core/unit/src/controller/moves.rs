@@ -30,6 +30,9 @@ fn not_ready(view: &View, to: &DcId) -> Option<String> {
     if status.phase != Phase::Serving {
         return Some(format!("the unit is {}", status.phase));
     }
+    if status.handover().is_some() {
+        return Some("the unit is handing over slots".to_owned());
+    }
     let Some(standbys) = view.home_standbys() else {
         return Some(format!("no primary is reporting from {}", status.home));
     };
@@ -93,9 +96,8 @@ pub(super) fn begin_move(view: &View) -> Option<Decision> {
     Some(Decision::Change(Box::new(Change { status, operations: vec![effect] })))
 }
 
-/// Holding → sealing once every gateway holds and nothing is in flight; → serving if that takes too long.
-pub(super) fn hold(view: &View, memory: &ControllerState, to: &DcId) -> Decision {
-    let status = view.unit.status.clone();
+/// Describes each gateway that does not hold the unit's requests yet, or still has some in flight.
+pub fn undrained_gateways(view: &View) -> Vec<String> {
     let unit = UnitId::new(view.unit.metadata.name.clone());
     // Unreachable gateways are not waited for. If one is still alive, the epoch check rejects its requests
     // and it retries them.
@@ -110,6 +112,12 @@ pub(super) fn hold(view: &View, memory: &ControllerState, to: &DcId) -> Decision
             waiting.push(format!("{in_flight} requests in flight at gateway {dc}"));
         }
     }
+    waiting
+}
+
+/// Holding → sealing once every gateway holds and nothing is in flight; → serving if that takes too long.
+pub(super) fn hold(view: &View, memory: &ControllerState, to: &DcId) -> Decision {
+    let (status, waiting) = (view.unit.status.clone(), undrained_gateways(view));
     if waiting.is_empty() {
         let status = UnitStatus { phase: Phase::Sealing { to: to.clone() }, ..status };
         let reason = "all gateways are holding requests and none is in flight".to_owned();

@@ -43,6 +43,8 @@ pub fn mark_stale(spec: &UnitSpec, status: &UnitStatus, reason: String, wall: Ti
         unverified: status.unverified.clone(),
         version: status.version.clone(),
         activation: status.activation.clone(),
+        ownership: status.ownership.clone(),
+        password_generation: status.password_generation,
     }
 }
 

@@ -78,6 +78,14 @@ impl Maintenance {
                 }
                 json!(self.restart.store(true, Ordering::Relaxed))
             }
+            Command::InspectSchema => json!(self.replica.schema_state().await?),
+            Command::Migrate { migration, lock_timeout_ms } => {
+                json!(self.replica.migrate(&migration, lock_timeout_ms).await?)
+            }
+            Command::CheckReplicable => json!(self.replica.check_replicable().await?),
+            Command::Transfer { revision, epoch, step } => {
+                Box::pin(self.transfer(revision, epoch, step)).await?
+            }
         })
     }
 

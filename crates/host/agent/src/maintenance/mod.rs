@@ -1,8 +1,9 @@
-//! Maintenance of a replica beside its failover state machine: parameters, backups, copies and the control plane's jobs.
+//! Maintenance of a replica beside its failover state machine: parameters, backups, copies, slot transfers and the control plane's jobs.
 
 mod commands;
 mod jobs;
 mod state;
 mod tasks;
+mod transfer;
 
 pub(crate) use state::Maintenance;

@@ -33,6 +33,8 @@ pub(crate) struct Maintenance {
     pub(super) copy_lock: tokio::sync::Mutex<()>,
     pub(super) jobs: Mutex<BTreeMap<String, Job>>,
     pub(super) restart: AtomicBool,
+    /// The record that is in force on the primary. The lock serializes its application.
+    pub(super) enforced: tokio::sync::Mutex<Option<Arc<Unit>>>,
 }
 
 /// A command that is running, or whose outcome has not been delivered.
@@ -56,6 +58,7 @@ impl Maintenance {
             copy_lock: tokio::sync::Mutex::default(),
             jobs: Mutex::default(),
             restart: AtomicBool::default(),
+            enforced: tokio::sync::Mutex::default(),
         }
     }
 

@@ -39,7 +39,12 @@ struct Assignment {
 impl Maintenance {
     /// Runs until it is aborted.
     pub(crate) async fn run(self: Arc<Self>) {
-        tokio::join!(self.inspect_periodically(), self.archive_while_primary(), self.renew_copies());
+        tokio::join!(
+            self.inspect_periodically(),
+            self.archive_while_primary(),
+            self.renew_copies(),
+            self.enforce_while_primary()
+        );
     }
 
     /// Cancels all jobs and stops the running copies.

@@ -221,7 +221,9 @@ impl Archiver {
                     self.repository.run(Some(&cursor.stanza), &["archive-push", &history]).await?;
                     cursor.announced = timeline;
                 }
-                self.repository.run(Some(&cursor.stanza), &["archive-push", &display(&file)]).await?;
+                self.repository
+                    .run(Some(&cursor.stanza), &["archive-push", "--compress-level=1", &display(&file)])
+                    .await?;
                 cursor.next += 1;
             } else {
                 self.record_gap(cursor, current).await?;

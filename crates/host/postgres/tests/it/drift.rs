@@ -145,7 +145,7 @@ async fn restores_altered_fence() {
     let dir = temp_dir();
     let Pair { a, admin, app, .. } = &Box::pin(pair(dir.path())).await;
     let changes = [
-        "CREATE OR REPLACE FUNCTION dujiang.enter(expected_epoch bigint) RETURNS void LANGUAGE sql AS ''",
+        "CREATE OR REPLACE FUNCTION dujiang.enter(expected_epoch bigint, expected_slots int4multirange DEFAULT NULL) RETURNS void LANGUAGE sql AS ''",
         "GRANT UPDATE ON dujiang.fence TO app",
         "ALTER TABLE dujiang.probe SET UNLOGGED",
         "UPDATE dujiang.sync_sets SET required_acks = 0",

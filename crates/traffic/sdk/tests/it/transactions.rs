@@ -48,27 +48,18 @@ async fn query_one_rejects_other_row_counts() {
 }
 
 #[tokio::test]
-async fn concurrent_releases_migrate_once() {
+async fn creates_schema_once_and_never_changes_it() {
     let postgres = Postgres::start(env!("CARGO_TARGET_TMPDIR"), "unit-1", false).await;
-    let (old, new, third) = tokio::join!(
-        Instance::start(1, &postgres),
-        Instance::start(2, &postgres),
-        Instance::start(2, &postgres)
-    );
-    for (number, shop) in [&old, &new, &third].into_iter().enumerate() {
-        assert_eq!(shop.add("pen", "ok", &number.to_string()).await.0, 201);
+    let (first, second) = tokio::join!(Instance::start(1, &postgres), Instance::start(1, &postgres));
+    for (key, shop) in [("a", &first), ("b", &second)] {
+        assert_eq!(shop.add("pen", "ok", key).await.0, 201);
     }
-    let admin = postgres.admin().await;
-    let applied = dujiang_sdk::testing::wait_for("every step is applied", || async {
-        let sql = "SELECT component, version FROM dujiang_migrations ORDER BY component, version";
-        let rows = admin.query(sql, &[]).await.unwrap();
-        let steps: Vec<(String, i32)> = rows.iter().map(|row| (row.get(0), row.get(1))).collect();
-        (steps.len() == 3).then_some(steps)
-    })
-    .await;
-    let steps = [("sdk", 1), ("shop", 1), ("shop", 2)];
-    assert_eq!(applied, steps.map(|(component, version)| (component.to_owned(), version)));
-    assert_eq!(old.count("pen").await, 3);
+    let newer = Instance::start(2, &postgres).await;
+    assert_eq!(newer.add("pen", "ok", "c").await.0, 201);
+    let sql = "SELECT component || ' ' || version FROM dujiang_migrations ORDER BY 1";
+    let rows = postgres.admin().await.query(sql, &[]).await.unwrap();
+    assert_eq!(rows.iter().map(|row| row.get(0)).collect::<Vec<String>>(), ["sdk 1", "shop 1"]);
+    assert_eq!(first.count("pen").await, 3);
 }
 
 #[tokio::test]

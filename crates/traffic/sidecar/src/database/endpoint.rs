@@ -99,10 +99,9 @@ impl Endpoint {
             .await
             .map_err(io::Error::from)?;
         let Some(startup) = startup? else { return Ok(()) };
-        let (unit, mut routes, mut saved) =
-            (self.unit(&startup.database).await?, self.context.routes.subscribe(), None::<SavedSession>);
+        let (mut routes, mut saved) = (self.context.routes.subscribe(), None::<SavedSession>);
         loop {
-            let (primary, mut server) = self.connect(&unit, &startup.options).await?;
+            let (primary, mut server) = self.connect(&startup).await?;
             if let Some(saved) = &saved {
                 timeout(EXCHANGE_TIMEOUT, saved.restore(&mut server)).await.map_err(io::Error::from)??;
             } else {
@@ -184,12 +183,17 @@ impl Endpoint {
         })
     }
 
-    /// Opens a session on the unit's primary, waiting while it moves.
-    async fn connect(&self, unit: &UnitId, options: &[u8]) -> Result<(Primary, ServerSession), Fatal> {
+    /// Opens a session on the unit's primary, waiting while it moves. An upgrade can replace the only unit meanwhile.
+    async fn connect(
+        &self,
+        Startup { database, options }: &Startup,
+    ) -> Result<(Primary, ServerSession), Fatal> {
         let (deadline, mut routes) = (Instant::now() + HOLD_TIMEOUT, self.context.routes.subscribe());
-        let mut cause = Fatal::new("57P03", format!("{unit} has no primary; see `dujiang status`"));
+        let mut cause = Fatal::new("57P03", format!("{database} has no primary; see `dujiang status`"));
         while Instant::now() < deadline {
-            let primary = Primary::of(&routes.borrow_and_update(), unit);
+            routes.mark_unchanged();
+            let unit = self.unit(database).await?;
+            let primary = Primary::of(&routes.borrow(), &unit);
             if let Some(primary) = primary {
                 tokio::select! {
                     session = ServerSession::open(&self.context, &primary, options) => match session {

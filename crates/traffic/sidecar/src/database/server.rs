@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use dujiang_api::bindings::DatabaseRoute;
+use dujiang_api::ownership::multirange;
 use dujiang_api::{Epoch, UnitId};
 use dujiang_pki::Connector;
 use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, ScramSha256};
@@ -46,7 +47,7 @@ pub(super) struct ServerSession {
 }
 
 impl ServerSession {
-    /// Logs in and checks the epoch. `options` holds further startup parameters, each as `NAME\0VALUE\0`.
+    /// Logs in and checks the epoch and the slots. `options` holds further startup parameters, each as `NAME\0VALUE\0`.
     pub(super) async fn open(context: &Context, primary: &Primary, options: &[u8]) -> Result<Self, Fatal> {
         let open = async {
             let mut session = Self::connect(context, primary).await?;
@@ -61,7 +62,8 @@ impl ServerSession {
             session
                 .authenticate(&context.bindings()?.passwords.remove(&primary.unit).unwrap_or_default().0)
                 .await?;
-            session.query(format!("SELECT dujiang.enter({})", primary.epoch)).await?;
+            let slots = multirange(&primary.location.slots);
+            session.query(format!("SELECT dujiang.enter({}, '{slots}')", primary.epoch)).await?;
             Ok(session)
         };
         tokio::time::timeout(CONNECT_TIMEOUT, open).await.map_err(io::Error::from)?

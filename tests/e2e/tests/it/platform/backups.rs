@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 use tokio::process::{Child, Command};
 
 use super::support::{
-    RATE, assert_clean, cluster, dc, failure, json_of, superuser, tool, unit, until_acknowledged,
+    RATE, approved, assert_clean, cluster, dc, failure, json_of, query, superuser, tool, unit,
+    until_acknowledged,
 };
 
 /// Runs `dujiang db ARGS`.
@@ -21,22 +22,9 @@ async fn db(cluster: &Cluster, args: &str) -> String {
     cluster.dujiang(&[vec!["db"], args.split(' ').collect()].concat()).await.unwrap()
 }
 
-async fn query(cluster: &Cluster, source: &str, sql: &str) -> String {
-    let args = [vec!["db", "psql"], source.split(' ').collect(), vec!["--", "-Atc", sql]].concat();
-    cluster.dujiang(&args).await.unwrap().trim().to_owned()
-}
-
 /// Activates a copy with a second operator's approval, and returns the finished operation.
 async fn activate(cluster: &Cluster, unit: &str, copy: &str) -> Value {
-    let approver = cluster.manifest().with_file_name("approver.pem").display().to_string();
-    if !Path::new(&approver).exists() {
-        cluster.dujiang(&["operator", "create", "approver", "--out", &approver]).await.unwrap();
-    }
-    let request = json_of(cluster, &format!("db activate {unit} {copy}")).await;
-    let name = request["metadata"]["name"].as_str().unwrap();
-    assert!(failure(cluster, &format!("approve {name} --yes")).await.contains("another operator"));
-    cluster.dujiang(&["approve", name, "--yes", "--identity", &approver]).await.unwrap();
-    json_of(cluster, &format!("operation watch {name}")).await
+    approved(cluster, &format!("db activate {unit} {copy}")).await
 }
 
 /// The files below a directory whose names start with `prefix`, in order.

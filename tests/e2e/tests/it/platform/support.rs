@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use dujiang_api::{DcId, UnitId};
+use dujiang_bank_tools::end_of_day::{CutOff, Day};
 use dujiang_bank_tools::load::Load;
 use dujiang_bank_tools::request::Request;
 use dujiang_bank_tools::verify::Report;
@@ -91,4 +92,52 @@ pub(super) async fn until_acknowledged(load: &Load<Request>, count: u64) {
         assert!(Instant::now() < deadline, "payments stalled: {:?}", load.progress());
         tokio::time::sleep(Duration::from_millis(50)).await;
     }
+}
+
+/// Runs a query with `dujiang db psql SOURCE`, and returns its unaligned output.
+pub(super) async fn query(cluster: &Cluster, source: &str, sql: &str) -> String {
+    let args = [vec!["db", "psql"], source.split(' ').collect(), vec!["--", "-Atc", sql]].concat();
+    cluster.dujiang(&args).await.unwrap().trim().to_owned()
+}
+
+/// Runs a command whose operation needs a second operator's approval, and returns the finished operation.
+pub(super) async fn approved(cluster: &Cluster, command: &str) -> serde_json::Value {
+    let approver = cluster.manifest().with_file_name("approver.pem").display().to_string();
+    if !Path::new(&approver).exists() {
+        cluster.dujiang(&["operator", "create", "approver", "--out", &approver]).await.unwrap();
+    }
+    let request = json_of(cluster, command).await;
+    let name = request["metadata"]["name"].as_str().unwrap();
+    assert!(failure(cluster, &format!("approve {name} --yes")).await.contains("another operator"));
+    cluster.dujiang(&["approve", name, "--yes", "--identity", &approver]).await.unwrap();
+    json_of(cluster, &format!("operation watch {name}")).await
+}
+
+/// Runs SQL with `dujiang db psql UNIT --write`, and returns its output or its error.
+pub(super) async fn write(cluster: &Cluster, unit: &str, sql: &str) -> Result<String, String> {
+    let output = cluster.dujiang(&["db", "psql", unit, "--write", "--", "-qAtc", sql]).await;
+    output.map(|text| text.trim().to_owned()).map_err(|error| error.to_string())
+}
+
+/// Stops a load, none of whose requests may have failed.
+pub(super) async fn stop_without_failure(load: Load<Request>) {
+    let total = load.stop().await.unwrap().total;
+    assert_eq!((total.unknown, total.failed_requests), (0, 0), "{total:?}");
+}
+
+/// Closes the business day of every unit.
+pub(super) async fn close_day(cluster: &Cluster) {
+    let mut cut_off = CutOff::take(&cluster.environment().unwrap()).await.unwrap();
+    cut_off.release();
+    let days = cut_off.wait_closed().await;
+    assert!(days.values().all(|day| matches!(day, Day::Closed { .. })), "{days:?}");
+}
+
+/// Verifies the ledger against the journal, and runs the independent auditor.
+pub(super) async fn verify_and_audit(cluster: &Cluster, acknowledged_min: u64) {
+    let report = cluster.verify().await.unwrap();
+    assert_clean(&report, acknowledged_min);
+    let homes = report.units.values().map(|unit| &unit.dc).collect();
+    let findings = dujiang_bank_tools::audit::run(&cluster.environment().unwrap(), &homes).await;
+    assert!(findings.violations.is_empty(), "{:#?}", findings.violations);
 }

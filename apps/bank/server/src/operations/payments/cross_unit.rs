@@ -1,7 +1,7 @@
 //! Completes transfers between units. Both sides post through `in_transit`, so each unit's ledger always balances.
 
 use dujiang_bank_domain::Money;
-use dujiang_sdk::{Code, Failure, Message, MessageOutcome, Transaction, Unit};
+use dujiang_sdk::{Code, Failure, Message, MessageOutcome, Transaction};
 use uuid::Uuid;
 
 use super::returns;
@@ -19,7 +19,7 @@ const COMPLETE: &str = "UPDATE postings SET state = 'completed' WHERE posting = 
 const REVERSE: &str = "UPDATE postings SET state = 'reversed', reason = $2 WHERE posting = $1";
 
 /// In the payee's unit: credits a cross-unit transfer.
-pub(crate) async fn receive(tx: &Transaction, unit: &Unit, message: &Message) -> Result<(), Failure> {
+pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), Failure> {
     // An unknown kind is retried, not rejected: an instance of a newer release may understand it.
     if message.kind != CREDIT_MESSAGE {
         return Err(Failure::not_executed(Code::UnitUnavailable, format!("unknown kind {:?}", message.kind)));
@@ -27,9 +27,6 @@ pub(crate) async fn receive(tx: &Transaction, unit: &Unit, message: &Message) ->
     let credit: CreditMessage = serde_json::from_value(message.payload.clone())
         .map_err(|error| Failure::not_executed(Code::UnitUnavailable, error.to_string()))?;
     let number = input::account(&message.to).map_err(Failure::Rejected)?;
-    if !unit.owns(number.slot()) {
-        return Err(Failure::not_executed(Code::UnitMoved, "the account belongs to another unit"));
-    }
     let amount = credit.amount;
     let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[number], 2).await?;
     read_conditions(tx, &mut accounts, &mut writer, 0).await?;

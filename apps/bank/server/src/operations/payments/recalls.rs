@@ -29,9 +29,10 @@ const LATEST: &str = "
 const PENDING: &str = "
     SELECT posting, idempotency_key FROM recalls WHERE recall = $1 AND state = 'pending' FOR NO KEY UPDATE";
 const END: &str = "UPDATE recalls SET state = $2, reason = $3 WHERE recall = $1";
+/// The credit of a transfer, which is the transfer itself if it was local before a split.
 const ARRIVED: &str = "
-    SELECT posting, state, account, amount_minor, currency, value_day FROM postings
-    WHERE peer_posting = $1 FOR NO KEY UPDATE";
+    SELECT posting, state, CASE kind WHEN 'transfer' THEN to_account ELSE account END AS account, amount_minor, currency, value_day
+    FROM postings WHERE peer_posting = $1 OR posting = $1 AND kind = 'transfer' FOR NO KEY UPDATE";
 const SENT: &str = "
     SELECT account, amount_minor, currency, value_day FROM postings WHERE posting = $1 FOR NO KEY UPDATE";
 const REVERSED: &str = "UPDATE postings SET state = 'reversed' WHERE posting = $1";

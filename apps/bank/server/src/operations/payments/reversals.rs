@@ -2,7 +2,7 @@
 
 use dujiang_bank_domain::parties::state::AccountAction;
 use dujiang_bank_domain::{AccountNumber, BankCode, Money};
-use dujiang_sdk::{Failure, StoredResponse, Transaction, TransactionBody};
+use dujiang_sdk::{Failure, StoredResponse, Transaction, TransactionBody, Unit};
 use uuid::Uuid;
 
 use super::recalls;
@@ -32,6 +32,7 @@ pub(crate) struct ReversePosting<'a> {
     pub(crate) text: &'a str,
     pub(crate) key: &'a str,
     pub(crate) principal: &'a Principal,
+    pub(crate) unit: &'a Unit,
 }
 
 impl TransactionBody for ReversePosting<'_> {
@@ -51,11 +52,17 @@ impl TransactionBody for ReversePosting<'_> {
         let payee: Option<&str> = row.try_get("to_account")?;
         let payee = payee.map(parse_account_number).transpose()?;
         let numbers: Vec<AccountNumber> = std::iter::once(payer).chain(payee).collect();
+        // A split may have separated the parties of a local transfer. It is then recalled like one between units.
+        if !self.unit.owns(payer.slot()) {
+            let detail = "the payer is now in another unit; reverse the transfer at the payer's account";
+            return Err(Failure::rejected(BankCode::NotReversible, detail));
+        }
+        let is_local = payee.is_none_or(|payee| self.unit.owns(payee.slot()));
         let (mut accounts, mut writer) = match (kind, payee) {
-            (PostingKind::Deposit | PostingKind::Withdrawal | PostingKind::Transfer, _) => {
+            (PostingKind::Deposit | PostingKind::Withdrawal | PostingKind::Transfer, _) if is_local => {
                 LockedAccounts::lock(tx, &numbers, 2).await?
             }
-            (PostingKind::TransferOut, Some(payee)) => {
+            (PostingKind::TransferOut | PostingKind::Transfer, Some(payee)) => {
                 // Recall only if the payer can receive the refund.
                 let (mut accounts, _) = LockedAccounts::lock(tx, &[payer], 0).await?;
                 let back =

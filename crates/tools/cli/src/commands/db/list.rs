@@ -31,19 +31,19 @@ pub(super) struct UnitArgs {
     output: Format,
 }
 
-fn get<T: DeserializeOwned>(path: &str, context: &Context) -> Result<T, Failure> {
+pub(super) fn get<T: DeserializeOwned>(path: &str, context: &Context) -> Result<T, Failure> {
     let (client, progress) = (context.client()?, Progress::new());
     progress.update("waiting for the agents");
     context.call(client.request(Method::GET, path).timeout(AGENT_TIMEOUT).json())
 }
 
-fn view(unit: &UnitId, context: &Context) -> Result<DatabaseView, Failure> {
+pub(super) fn view(unit: &UnitId, context: &Context) -> Result<DatabaseView, Failure> {
     let mut all: BTreeMap<UnitId, DatabaseView> = get("/v1/databases", context)?;
     all.remove(unit)
         .ok_or_else(|| Failure::failed(format!("there is no unit {unit}")).hint("see `dujiang db list`"))
 }
 
-fn or_dash(text: String) -> Cell {
+pub(super) fn or_dash(text: String) -> Cell {
     if text.is_empty() { "-".into() } else { text.into() }
 }
 
@@ -54,6 +54,7 @@ pub(super) fn databases(format: Format, context: &Context) -> Result<(), Failure
     }
     let mut table = Table::new(&[
         "UNIT",
+        "SLOTS",
         "HOME",
         "VERSION",
         "SIZE",
@@ -74,6 +75,10 @@ pub(super) fn databases(format: Format, context: &Context) -> Result<(), Failure
         let reports = || view.replicas.values();
         table.row([
             unit.as_str().into(),
+            match &view.peer {
+                Some(peer) if view.slots.is_empty() => format!("none (peer of {peer})").into(),
+                _ => or_dash(join(&view.slots)),
+            },
             view.home.as_str().into(),
             or_dash(join(reports().filter_map(|it| it.version.as_ref()).collect::<BTreeSet<_>>())),
             or_dash(join(reports().filter_map(|it| it.bytes).max().map(format::bytes))),

@@ -1,14 +1,16 @@
 //! `dujiang db`: maintenance of the units' databases.
 
 mod list;
+mod migrate;
 mod psql;
 mod rebuild;
 mod restore;
 mod selection;
+mod upgrade;
 
 use dujiang_api::UnitId;
 use dujiang_api::operation::OperationSpec;
-use dujiang_database::operation::{CancelSession, DatabaseChange, DeleteCopy, FleetJob};
+use dujiang_database::operation::{CancelSession, DatabaseChange, DeleteCopy, FleetJob, GrantWriteAccess};
 use dujiang_devcluster::Failure;
 
 use self::list::UnitArgs;
@@ -18,7 +20,7 @@ use crate::format::parse_pair;
 use crate::operations::{self, StartOptions};
 use crate::output::Format;
 
-/// Back up, restore, query, configure or upgrade databases
+/// Back up, restore, query, configure, migrate or upgrade databases
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   dujiang db list
@@ -101,14 +103,22 @@ enum Command {
     /// Restart the replicas that have pending settings or an updated package, standbys first
     #[command(after_help = "Example:\n  dujiang db restart --all")]
     Restart(Selection),
-    /// Switch to another release of the same major version, standbys first
-    #[command(after_help = "Example:\n  dujiang db upgrade -l tier=silver --to 18.6")]
-    Upgrade {
-        /// The release, which must be installed on the hosts
-        #[arg(long, value_name = "VERSION")]
-        to: String,
+    Upgrade(upgrade::Args),
+    Migrate(migrate::MigrateArgs),
+    Drift(migrate::DriftArgs),
+    /// Replace the passwords of the application and of `psql --write`; open sessions continue
+    #[command(after_help = "Example:\n  dujiang db rotate --all")]
+    Rotate(Selection),
+    /// Request an hour of `psql --write`, which another operator must approve
+    #[command(after_help = "Example:\n  dujiang db request-write unit-1 --reason 'incident 4711'")]
+    RequestWrite {
+        /// The unit
+        unit: UnitId,
+        /// What the access is for
+        #[arg(long, value_name = "TEXT")]
+        reason: String,
         #[command(flatten)]
-        selection: Selection,
+        options: StartOptions,
     },
     Rebuild(rebuild::Args),
 }
@@ -141,8 +151,13 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             DatabaseChange { version: None, set: set.iter().cloned().collect(), reset: reset.clone() },
         ),
         Command::Restart(selection) => update(selection, DatabaseChange::default()),
-        Command::Upgrade { to, selection } => {
-            update(selection, DatabaseChange { version: Some(to.clone()), ..DatabaseChange::default() })
+        Command::Upgrade(args) => upgrade::run(args, context),
+        Command::Migrate(args) => migrate::migrate(args, context),
+        Command::Drift(args) => migrate::drift(args, context),
+        Command::Rotate(selection) => selection.start(FleetJob::Rotate, context),
+        Command::RequestWrite { unit, reason, options } => {
+            let params = GrantWriteAccess { database: unit.clone(), reason: reason.clone() };
+            operations::start(&OperationSpec::new(&params), options, context)
         }
         Command::Rebuild(args) => rebuild::run(args, context),
     }

@@ -1,4 +1,4 @@
-//! `dujiang db psql`: runs psql with short-lived, read-only credentials.
+//! `dujiang db psql`: runs psql with short-lived credentials.
 
 use std::net::SocketAddr;
 
@@ -8,14 +8,14 @@ use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::{DcId, UnitId};
 use dujiang_client::Client;
 use dujiang_devcluster::Failure;
-use dujiang_pki::{Bundle, READ_ONLY_DATABASE_ROLE, SigningRequest};
+use dujiang_pki::{Bundle, DBA_DATABASE_ROLE, READ_ONLY_DATABASE_ROLE, SigningRequest};
 use tokio::process::Command;
 use tokio::signal::unix::{SignalKind, signal};
 
 use super::restore::open_copy;
 use crate::context::Context;
 
-/// Open a read-only psql session
+/// Open a psql session, read-only by default
 ///
 /// The credentials expire after three hours, and the request for them is audited. The exit code is that of psql.
 #[derive(Debug, clap::Args)]
@@ -32,6 +32,9 @@ pub(super) struct Args {
     /// Connect to this copy
     #[arg(long, value_name = "NAME")]
     copy: Option<String>,
+    /// Write as the application, after an approved `dujiang db request-write`; every statement is logged
+    #[arg(long, conflicts_with_all = ["dc", "copy"])]
+    write: bool,
     /// Arguments for psql
     #[arg(last = true)]
     psql: Vec<String>,
@@ -52,8 +55,13 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         let failed = |error| Failure::because("cannot create the database certificate", &error);
         let (key, application) = (SigningRequest::new().map_err(failed)?, &unit.spec.application);
         let request = DatabaseCredentialsRequest { request: key.pem().to_owned() };
+        let (role, path) = if args.write {
+            (DBA_DATABASE_ROLE, format!("/v1/units/{}/write-credentials", args.unit))
+        } else {
+            (READ_ONLY_DATABASE_ROLE, format!("/v1/applications/{application}/database-credentials"))
+        };
         let DatabaseCredentials { certificate, ca_certificate, mut passwords } =
-            client.post(&format!("/v1/applications/{application}/database-credentials"), &request).await?;
+            client.post(&path, &request).await?;
         std::fs::write(&ca_file, &ca_certificate).map_err(Failure::file("write", &ca_file))?;
         Bundle::from_response(&key, certificate, ca_certificate)
             .and_then(|it| it.write(&identity))
@@ -61,7 +69,7 @@ pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         let mut psql = Command::new("psql");
         psql.args(&args.psql).env_remove("PGSERVICE").env_remove("PGHOSTADDR");
         psql.env("PGHOST", address.ip().to_string()).env("PGPORT", address.port().to_string());
-        psql.env("PGDATABASE", application.as_str()).env("PGUSER", READ_ONLY_DATABASE_ROLE);
+        psql.env("PGDATABASE", application.as_str()).env("PGUSER", role);
         psql.env("PGPASSWORD", passwords.remove(&args.unit).unwrap_or_default().0)
             .env("PGSSLMODE", "verify-full");
         psql.env("PGSSLROOTCERT", &ca_file).env("PGSSLCERT", &identity).env("PGSSLKEY", &identity);

@@ -12,7 +12,7 @@ use crate::operations::{self, StartOptions};
 pub(super) struct Selection {
     /// The unit
     #[arg(required_unless_present_any = ["selector", "all"], conflicts_with_all = ["selector", "all"])]
-    unit: Option<UnitId>,
+    pub(super) unit: Option<UnitId>,
     /// The units with these labels, in waves that stop at the first failure
     #[arg(short = 'l', long, value_name = "KEY=VALUE,...", conflicts_with = "all")]
     selector: Option<String>,
@@ -23,7 +23,7 @@ pub(super) struct Selection {
     #[arg(long, value_name = "N", default_value_t = 4)]
     wave_size: u16,
     #[command(flatten)]
-    options: StartOptions,
+    pub(super) options: StartOptions,
 }
 
 impl Selection {

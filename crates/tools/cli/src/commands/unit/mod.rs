@@ -1,18 +1,19 @@
-//! `dujiang unit`: manual failover controls and the data loss report.
+//! `dujiang unit`: splits, manual failover controls and the data loss report.
 
 mod losses;
 
 use dujiang_api::operation::{AllowFailover, ForcePromote, OperationSpec, SuspendSync};
-use dujiang_api::{DcId, UnitId};
+use dujiang_api::{DcId, SlotRange, UnitId};
+use dujiang_database::operation::SplitUnit;
 use dujiang_devcluster::Failure;
 
 use crate::context::Context;
 use crate::operations::{self, StartOptions};
 
-/// Recover a unit manually, or list the commits it has lost
+/// Split a unit, recover it manually, or list the commits it has lost
 #[derive(Debug, clap::Args)]
 #[command(
-    after_help = "Examples:\n  dujiang unit allow-failover unit-1\n  dujiang unit losses unit-1 -o csv"
+    after_help = "Examples:\n  dujiang unit split unit-1\n  dujiang unit allow-failover unit-1\n  dujiang unit losses unit-1 -o csv"
 )]
 pub struct Args {
     #[command(subcommand)]
@@ -21,6 +22,26 @@ pub struct Args {
 
 #[derive(Debug, clap::Subcommand)]
 enum Command {
+    /// Move half of a unit's slots, with their data, to a new unit
+    ///
+    /// Copies the database while it serves, holds requests briefly for the cutover, and then lets the application delete
+    /// the rows that each unit no longer owns.
+    #[command(
+        after_help = "Examples:\n  dujiang unit split unit-1\n  dujiang unit split unit-1 --into unit-7 --slots 0-999 --home guiyang-1"
+    )]
+    Split {
+        /// The new unit's name [default: the next free number]
+        #[arg(long, value_name = "NAME")]
+        into: Option<UnitId>,
+        /// The slots to move [default: the upper half]
+        #[arg(long, value_name = "FIRST-LAST,...", value_delimiter = ',')]
+        slots: Vec<SlotRange>,
+        /// The new unit's home [default: that of the unit]
+        #[arg(long, value_name = "DC")]
+        home: Option<DcId>,
+        #[command(flatten)]
+        target: Target,
+    },
     /// Reset a unit's flap protection, which re-enables automatic failover
     ///
     /// After a recent failover, a unit fails over again only if its primary is certainly down. Otherwise
@@ -70,6 +91,15 @@ struct Request {
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let (spec, target) = match &args.command {
         Command::Losses(args) => return losses::run(args, context),
+        Command::Split { into, slots, home, target } => {
+            let params = SplitUnit {
+                database: target.unit.clone(),
+                into: into.clone(),
+                slots: slots.clone(),
+                home: home.clone(),
+            };
+            (OperationSpec::new(&params), target)
+        }
         Command::AllowFailover(target) => {
             (OperationSpec::new(&AllowFailover { unit: target.unit.clone() }), target)
         }

@@ -1,0 +1,149 @@
+-- Logical replication, and the hooks with which the platform splits a unit.
+--
+-- Both units of a split start with all data. Each deletes the customers and accounts of the other's slots. No entry is
+-- changed: the old unit keeps all of them in its general ledger, and the new one keeps those of its accounts for statements
+-- and reversals, outside its general ledger. The units then share a journal ID, and are audited together.
+
+ALTER TABLE dujiang_transaction_counter ADD PRIMARY KEY (relation);
+-- A subscriber creates each day's partition itself, because schema changes are not replicated.
+ALTER FUNCTION open_business_day SET search_path = public;
+ALTER TABLE business_day ENABLE ALWAYS TRIGGER open_business_day;
+
+CREATE TABLE splits (
+    split integer GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
+    at timestamptz NOT NULL DEFAULT now(),
+    kept int4multirange NOT NULL,
+    -- The slots of the other unit.
+    lost int4multirange NOT NULL,
+    -- In the new unit, the last entry number that the old one booked; null in the old unit.
+    inherited_through bigint,
+    -- The cleanup's positions: the last customer and the last entry that it has examined.
+    examined_customer text COLLATE "C" NOT NULL DEFAULT '',
+    examined_entry bigint NOT NULL DEFAULT 0,
+    is_cleaned_up boolean NOT NULL DEFAULT false
+);
+
+-- Entries up to this number belong to another unit's general ledger.
+CREATE FUNCTION inherited_through() RETURNS bigint LANGUAGE sql STABLE AS $$
+    SELECT coalesce(max(inherited_through), 0) FROM public.splits
+$$;
+
+-- As before, except that the hooks of an unfinished split may delete.
+CREATE OR REPLACE FUNCTION reject_change() RETURNS trigger LANGUAGE plpgsql AS $$
+BEGIN
+    IF TG_OP IN ('DELETE', 'TRUNCATE') AND session_user = 'dujiang_maintenance' THEN
+        IF EXISTS (SELECT FROM splits WHERE NOT is_cleaned_up) THEN
+            RETURN NULL;
+        END IF;
+    END IF;
+    RAISE EXCEPTION '% on % is rejected', TG_OP, TG_TABLE_NAME USING ERRCODE = 'integrity_constraint_violation', HINT = TG_ARGV[0];
+END
+$$;
+
+-- The slot of an account number; null for an internal account.
+CREATE FUNCTION account_slot(account text) RETURNS integer LANGUAGE sql IMMUTABLE AS $$
+    SELECT CASE WHEN account COLLATE "C" < 'a' THEN left(account, 5)::integer END
+$$;
+
+-- The slot of a customer number: zlib's CRC-32 modulo 16384, as in the gateway.
+CREATE FUNCTION customer_slot(customer text) RETURNS integer LANGUAGE plpgsql IMMUTABLE AS $$
+DECLARE
+    crc bigint := 4294967295;
+BEGIN
+    FOR place IN 1..length(customer) LOOP
+        crc := crc # ascii(substr(customer, place, 1));
+        FOR shift IN 1..8 LOOP
+            crc := (crc >> 1) # ((crc & 1) * 3988292384);
+        END LOOP;
+    END LOOP;
+    RETURN (crc # 4294967295) & 16383;
+END
+$$;
+
+-- Runs while requests are held. It leaves each pending message and order to exactly one unit.
+CREATE FUNCTION prepare_split(kept int4multirange, lost int4multirange, is_new boolean) RETURNS void LANGUAGE plpgsql
+    SET enable_seqscan = off SET jit = off AS $$
+BEGIN
+    IF EXISTS (SELECT FROM business_day WHERE closing IS NOT NULL) OR EXISTS (SELECT FROM splits WHERE NOT is_cleaned_up) THEN
+        RAISE EXCEPTION 'end-of-day processing or the cleanup of an earlier split is running; split the unit afterwards';
+    END IF;
+    INSERT INTO splits (kept, lost, inherited_through) VALUES (kept, lost, CASE WHEN is_new THEN nextval('entry_number') END);
+    -- A transfer or a recall follows its payer. Broadcasts stay in the old unit.
+    DELETE FROM dujiang_outbox WHERE state = 'pending' AND coalesce((
+        SELECT account_slot(account) <@ lost FROM postings
+        WHERE posting = coalesce((SELECT posting FROM recalls WHERE recall = message), message)
+    ), is_new);
+    -- An order does not record its slot, so the makers submit the pending ones again.
+    UPDATE officer_orders SET expires_at = now() WHERE state = 'pending' AND expires_at > now();
+    IF is_new THEN
+        TRUNCATE turnovers, gl_aggregates;
+        UPDATE business_day SET aggregated_through = inherited_through();
+    END IF;
+END
+$$;
+
+CREATE FUNCTION delete_customers(moved text[]) RETURNS void LANGUAGE plpgsql AS $$
+DECLARE
+    numbers text[] := ARRAY(SELECT account FROM accounts WHERE customer = ANY (moved));
+    name text;
+BEGIN
+    FOREACH name IN ARRAY ARRAY['account_blocks', 'account_usage', 'payment_files', 'deposit_state', 'overdrafts', 'payees',
+        'time_deposits', 'loan_state', 'repayment_schedule', 'credit_state', 'loan_agreements', 'receivables', 'accounts']
+    LOOP
+        EXECUTE format('DELETE FROM %I WHERE account = ANY ($1)', name) USING numbers;
+    END LOOP;
+    FOREACH name IN ARRAY ARRAY['identities', 'identity_documents', 'relations', 'kyc_expirations', 'customers'] LOOP
+        EXECUTE format('DELETE FROM %I WHERE customer = ANY ($1)', name) USING moved;
+    END LOOP;
+END
+$$;
+-- The foreign keys of the deleted rows.
+CREATE INDEX identities_by_customer ON identities (customer);
+CREATE INDEX receivables_by_account ON receivables (account);
+
+-- Deletes one batch, and returns whether more remain. Background jobs wait until none does.
+CREATE FUNCTION clean_up_split() RETURNS boolean LANGUAGE plpgsql SET jit = off AS $$
+DECLARE
+    pending splits;
+    batch text[];
+    through bigint;
+    foreign_postings uuid[];
+BEGIN
+    SELECT * INTO pending FROM splits WHERE NOT is_cleaned_up FOR UPDATE;
+    IF NOT FOUND THEN
+        RETURN false;
+    END IF;
+    batch := ARRAY(SELECT customer FROM customers WHERE customer > pending.examined_customer ORDER BY customer LIMIT 500);
+    IF batch <> '{}' THEN
+        PERFORM delete_customers(ARRAY(SELECT customer FROM unnest(batch) AS customer WHERE customer_slot(customer) <@ pending.lost));
+        UPDATE splits SET examined_customer = batch[cardinality(batch)] WHERE split = pending.split;
+        RETURN true;
+    END IF;
+    IF pending.examined_entry < pending.inherited_through THEN
+        through := least(pending.examined_entry + 5000, pending.inherited_through);
+        -- Vouchers are kept, because they are reversed in the unit that owns their member's name.
+        foreign_postings := ARRAY(
+            SELECT posting FROM entries JOIN postings USING (posting)
+            WHERE entry > pending.examined_entry AND entry <= through AND entry = first_entry
+                AND NOT coalesce(account_slot(postings.account) <@ pending.kept, kind IN ('voucher', 'reversal'))
+                AND NOT EXISTS (
+                    SELECT FROM entries AS leg WHERE leg.entry BETWEEN first_entry AND last_entry
+                        AND leg.booking_day = postings.booking_day AND account_slot(leg.account) <@ pending.kept));
+        WITH deleted AS (DELETE FROM postings WHERE posting = ANY (foreign_postings) RETURNING *)
+        DELETE FROM entries USING deleted
+        WHERE entry BETWEEN first_entry AND last_entry AND entries.booking_day = deleted.booking_day AND entries.posting = deleted.posting;
+        DELETE FROM exchanges WHERE posting = ANY (foreign_postings);
+        DELETE FROM payments_in WHERE posting = ANY (foreign_postings);
+        DELETE FROM payments_out WHERE posting = ANY (foreign_postings);
+        DELETE FROM recalls WHERE posting = ANY (foreign_postings);
+        UPDATE splits SET examined_entry = through WHERE split = pending.split;
+        RETURN true;
+    END IF;
+    DELETE FROM holds WHERE account_slot(account) <@ pending.lost;
+    DELETE FROM suspense WHERE account_slot(account) <@ pending.lost;
+    DELETE FROM payments_out USING postings WHERE payments_out.posting = postings.posting AND account_slot(account) <@ pending.lost;
+    DELETE FROM recalls USING postings WHERE recalls.posting = postings.posting AND account_slot(account) <@ pending.lost;
+    UPDATE splits SET is_cleaned_up = true WHERE split = pending.split;
+    RETURN false;
+END
+$$;

@@ -1,0 +1,48 @@
+<!-- A unit's slots, version and replication peer, with its upgrade, split and password rotation. -->
+<script lang="ts">
+  import type { Unit } from '../../api/generated';
+  import { OperationStarter } from '../../api/resources';
+  import { t } from '../../i18n/index.svelte';
+  import { pathTo } from '../../model/routes';
+  import { navigate } from '../../router.svelte';
+  import WorkflowButton from '../cloud/WorkflowButton.svelte';
+  import ActionButton from '../ui/ActionButton.svelte';
+  import FormDialog from '../ui/FormDialog.svelte';
+  import Section from '../ui/Section.svelte';
+  import StatusLabel from '../ui/StatusLabel.svelte';
+
+  let { unit }: { unit: Unit } = $props();
+
+  const starter = new OperationStarter();
+  let version = $state('');
+
+  const text = $derived(t().maintenance);
+  const name = $derived(unit.metadata.name);
+  const link = $derived(unit.status.ownership?.link);
+
+  const upgrade = async () => navigate(pathTo('operations', (await starter.start('upgrade-database', { database: name, version })).metadata.name));
+</script>
+
+{#snippet action(type: string)}
+  <WorkflowButton {type} params={{ database: name }} subject={name} permission="databases.maintain" />
+{/snippet}
+
+<Section title={text.title}>
+  {#snippet aside()}
+    <div class="toolbar">
+      <ActionButton label={t().workflows['upgrade-database']} permission="databases.maintain">
+        {#snippet dialog(onclose)}
+          <FormDialog title={t().workflows['upgrade-database']} effects={t().effects['upgrade-database']} onsubmit={upgrade} {onclose}>
+            <label>{text.version} <input required pattern="[0-9]+\.[0-9]+" placeholder="18.6" bind:value={version} /></label>
+          </FormDialog>
+        {/snippet}
+      </ActionButton>
+      {#if link?.is_upgrade}{@render action('roll-back-upgrade')}{@render action('finalize-upgrade')}{:else}{@render action('split-unit')}{/if}
+      {@render action('rotate-credentials')}
+    </div>
+  {/snippet}
+  <p>{text.slots}: {unit.spec.slots.join(', ') || text.noSlots}</p>
+  {#if link}
+    <p><StatusLabel tone="warning">{link.is_upgrade ? text.awaitsFinalization : text.copying}</StatusLabel> <a href={pathTo('units', link.peer)}>{link.peer}</a></p>
+  {/if}
+</Section>

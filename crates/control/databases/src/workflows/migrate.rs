@@ -1,0 +1,145 @@
+//! The `migrate` workflow: applies an application's pending migrations to a unit, each in its own transaction.
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::migration::{Migration, MigrationSetSpec};
+use dujiang_api::operation::Operation;
+use dujiang_api::unit::{Phase, Unit, UnitSpec};
+use dujiang_api::validation::join;
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_apiserver::state::App;
+use dujiang_database::command::{Command, JobRequest};
+use dujiang_database::operation::{MigrateDatabase, MigrationPlan};
+use dujiang_database::schema::{SchemaDrift, checksum};
+use dujiang_workflow::{Progress, Step};
+use jiff::Timestamp;
+use serde_json::json;
+
+use super::steps::{
+    COPY_TIMEOUT_S, EXCLUSIVE, change_approval, check_exclusive, check_unlinked, stored, wait,
+};
+use crate::agents::{self, Poll, rejected};
+
+/// Requests queue behind a waiting migration, and the SDK fails them after two seconds.
+const LOCK_TIMEOUT_MS_MAX: u32 = 10_000;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum MigrateStep {
+    Preflight,
+    Apply,
+}
+
+pub(super) struct MigrateWorkflow;
+
+#[async_trait]
+impl Workflow for MigrateWorkflow {
+    type Params = MigrateDatabase;
+    type Step = MigrateStep;
+
+    // A failure or a cancellation keeps the migrations that are complete.
+    const STEPS: &'static [Step<MigrateStep>] = &[
+        Step::new(MigrateStep::Preflight, "preflight").timeout_s(60),
+        Step::new(MigrateStep::Apply, "apply").timeout_s(COPY_TIMEOUT_S),
+    ];
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
+
+    async fn admit(
+        ctx: &mut Context,
+        _: &Caller,
+        MigrateDatabase { database, plan }: &MigrateDatabase,
+    ) -> ApiResult<Admission> {
+        ctx.app.require::<UnitSpec>(database.as_str()).await?;
+        check_exclusive(&ctx.app, database, EXCLUSIVE, None)?;
+        let summary = format!("{database}: {}", describe(&ctx.app, plan).await?);
+        Ok(Admission::new(summary).approval(change_approval(&ctx.app)))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        MigrateDatabase { database, plan }: &MigrateDatabase,
+        step: MigrateStep,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let (app, unit) = (&ctx.app, ctx.app.require::<UnitSpec>(database.as_str()).await?);
+        if let MigrateStep::Preflight = step {
+            check_exclusive(app, database, EXCLUSIVE, Some(operation))?;
+            operation.status.result = Some(json!(pending(app, &unit, plan).await?));
+            return Ok(Progress::Done);
+        }
+        let mut remaining: Vec<i32> = stored(operation)?;
+        let next = migrations(app, plan).await?.into_iter().find(|it| remaining.contains(&it.version));
+        let Some(migration) = next else {
+            operation.status.log("migrated", "no migration is pending", Timestamp::now());
+            return Ok(Progress::Done);
+        };
+        if unit.status.phase != Phase::Serving {
+            return Ok(wait(operation, format!("{database} is {}", unit.status.phase)).await);
+        }
+        let (version, sum) = (migration.version, checksum(&migration));
+        let command = Command::Migrate { migration, lock_timeout_ms: plan.lock_timeout_ms };
+        let request = JobRequest { id: format!("{}/{version}", operation.name()), command };
+        match agents::poll::<()>(app, &unit, &unit.status.home, &request).await? {
+            Poll::Done(()) => {
+                remaining.retain(|it| *it != version);
+                operation.status.result = Some(json!(remaining));
+                operation.status.log(
+                    "applied",
+                    format!("migration {version}, SHA-256 {sum}"),
+                    Timestamp::now(),
+                );
+            }
+            Poll::Running => {}
+            Poll::Unreachable(cause) => drop(wait(operation, cause).await),
+        }
+        Ok(Progress::Waiting)
+    }
+}
+
+/// The migrations to which the plan refers.
+async fn migrations(app: &App, plan: &MigrationPlan) -> ApiResult<Vec<Migration>> {
+    let set = app.require::<MigrationSetSpec>(plan.application.as_str()).await?;
+    if set.metadata.revision != plan.revision {
+        return Err(rejected(format!(
+            "the migrations of {} have changed since the request; start again",
+            plan.application
+        )));
+    }
+    Ok(set.spec.migrations)
+}
+
+/// Validates a plan, and summarizes it for an approver.
+pub(super) async fn describe(app: &App, plan: &MigrationPlan) -> ApiResult<String> {
+    if !(1..=LOCK_TIMEOUT_MS_MAX).contains(&plan.lock_timeout_ms) {
+        return Err(ApiError::invalid(format!(
+            "lock_timeout_ms: must be between 1 and {LOCK_TIMEOUT_MS_MAX}"
+        )));
+    }
+    let (last, name) = (migrations(app, plan).await?.last().map_or(0, |it| it.version), &plan.application);
+    Ok(format!("migrate to version {last}; `dujiang get migrationset {name} -o yaml` shows the SQL"))
+}
+
+/// The versions that a unit has yet to apply. Fails if an applied one was edited.
+pub(super) async fn pending(app: &App, unit: &Unit, plan: &MigrationPlan) -> ApiResult<Vec<i32>> {
+    let name = unit.name();
+    check_unlinked(unit)?;
+    if unit.spec.application != plan.application {
+        return Err(rejected(format!("{name} belongs to {}", unit.spec.application)));
+    }
+    let state = agents::call(app, unit, &unit.status.home, Command::InspectSchema).await?;
+    let SchemaDrift { version, pending, edited, .. } = SchemaDrift::of(&state, &migrations(app, plan).await?);
+    if !edited.is_empty() {
+        let edited = join(edited);
+        return Err(rejected(format!(
+            "migration {edited} was edited after {name} applied it; restore its text, and put the change in a new migration"
+        )));
+    }
+    match (pending.first(), version) {
+        (Some(first), Some(last)) if *first < last => Err(rejected(format!(
+            "{name} has applied migration {last}, so {first} is out of order; renumber it"
+        ))),
+        _ => Ok(pending),
+    }
+}

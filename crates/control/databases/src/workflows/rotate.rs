@@ -1,0 +1,64 @@
+//! The `rotate-credentials` workflow: replaces the passwords of the roles that can write to a unit.
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::operation::Operation;
+use dujiang_api::unit::UnitSpec;
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_database::command::TransferCommand;
+use dujiang_database::operation::RotateCredentials;
+use dujiang_workflow::{Progress, Step};
+use jiff::Timestamp;
+
+use super::steps::retry_on_primary;
+
+#[derive(Debug, Clone, Copy)]
+pub(super) enum RotateStep {
+    Rotate,
+    Confirm,
+}
+
+pub(super) struct RotateWorkflow;
+
+#[async_trait]
+impl Workflow for RotateWorkflow {
+    type Params = RotateCredentials;
+    type Step = RotateStep;
+
+    const STEPS: &'static [Step<RotateStep>] = &[
+        Step::new(RotateStep::Rotate, "rotate").timeout_s(60),
+        Step::new(RotateStep::Confirm, "confirm").timeout_s(3600).point_of_no_return(),
+    ];
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
+
+    async fn admit(
+        ctx: &mut Context,
+        _: &Caller,
+        RotateCredentials { database }: &RotateCredentials,
+    ) -> ApiResult<Admission> {
+        ctx.app.require::<UnitSpec>(database.as_str()).await?;
+        Ok(Admission::new(format!("rotate the passwords of {database}")))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        RotateCredentials { database }: &RotateCredentials,
+        step: RotateStep,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        if let RotateStep::Rotate = step {
+            let mut unit = ctx.lock_unit(database).await?;
+            unit.status.password_generation += 1;
+            ctx.txn.save(&unit)?;
+            return Ok(Progress::Done);
+        }
+        let progress = retry_on_primary(&ctx.app, operation, database, TransferCommand::Confirm).await?;
+        if progress == Progress::Done {
+            operation.status.log("rotated", "the database rejects the earlier passwords", Timestamp::now());
+        }
+        Ok(progress)
+    }
+}

@@ -1,0 +1,452 @@
+//! The workflows `upgrade-database`, `roll-back-upgrade` and `split-unit`: copy a unit into another by logical
+//! replication, compare them, and hand over slots in one store transaction (ADR 0063).
+//!
+//! Until that transaction the source holds every commit, so any failure merely reopens it. The target stays, without slots,
+//! for the next attempt.
+
+use std::marker::PhantomData;
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::backup::BackupRepositorySpec;
+use dujiang_api::host::HostSpec;
+use dujiang_api::operation::Operation;
+use dujiang_api::ownership::Ownership;
+use dujiang_api::parameters::major_version;
+use dujiang_api::protocol::Secret;
+use dujiang_api::unit::{Durability, Phase, Unit, UnitSpec};
+use dujiang_api::validation::join;
+use dujiang_api::{ConditionStatus, Kind as _, UnitId};
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_apiserver::state::App;
+use dujiang_apiserver::unit_state::ObservedState;
+use dujiang_database::command::{Command, CopyProgress, Publisher, TransferCommand};
+use dujiang_database::series::Backup;
+use dujiang_pki::{Keyring, MAINTENANCE_DATABASE_ROLE, REPLICATION_DATABASE_ROLE};
+use dujiang_unit::controller::{handover, undrained_gateways};
+use dujiang_unit::durability;
+use dujiang_workflow::{Progress, Step};
+use jiff::Timestamp;
+use serde::de::DeserializeOwned;
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use super::steps::{
+    COPY_TIMEOUT_S, EXCLUSIVE, change_approval, check_exclusive, on_primary, retry_on_primary, run_job,
+    stored, wait,
+};
+use super::transfer_plan::{Transfer, TransferRequest, USED_NAMES, preflight, slot_owner};
+use crate::agents::{self, rejected};
+
+const DRAIN_POLL: Duration = Duration::from_millis(2);
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum TransferStep {
+    Preflight,
+    Create,
+    Link,
+    Publish,
+    Subscribe,
+    Copy,
+    Compare,
+    BackUp,
+    PublishReverse,
+    SubscribeReverse,
+    CatchUp,
+    Hold,
+    Drain,
+    Seal,
+    TakeOver,
+    Switch,
+    OpenTarget,
+    FinishSource,
+    FinishTarget,
+}
+
+pub(super) struct TransferWorkflow<R>(PhantomData<R>);
+
+#[async_trait]
+impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
+    type Params = R;
+    type Step = TransferStep;
+
+    // The unit's controller bounds the steps from `hold` to `switch`.
+    const STEPS: &'static [Step<TransferStep>] = &[
+        Step::new(TransferStep::Preflight, "preflight").timeout_s(60),
+        Step::new(TransferStep::Create, "create").timeout_s(60),
+        Step::new(TransferStep::Link, "link").timeout_s(300),
+        Step::new(TransferStep::Publish, "publish").timeout_s(300),
+        Step::new(TransferStep::Subscribe, "subscribe").timeout_s(3600),
+        Step::new(TransferStep::Copy, "copy").timeout_s(COPY_TIMEOUT_S),
+        Step::new(TransferStep::Compare, "compare").timeout_s(COPY_TIMEOUT_S),
+        Step::new(TransferStep::BackUp, "back-up").timeout_s(COPY_TIMEOUT_S),
+        Step::new(TransferStep::PublishReverse, "publish-reverse").timeout_s(300),
+        Step::new(TransferStep::SubscribeReverse, "subscribe-reverse").timeout_s(300),
+        Step::new(TransferStep::CatchUp, "catch-up").timeout_s(3600),
+        Step::new(TransferStep::Hold, "hold").timeout_s(60),
+        Step::new(TransferStep::Drain, "drain").timeout_s(60),
+        Step::new(TransferStep::Seal, "seal").timeout_s(60),
+        Step::new(TransferStep::TakeOver, "take-over").timeout_s(60),
+        Step::new(TransferStep::Switch, "switch").timeout_s(60),
+        Step::new(TransferStep::OpenTarget, "open-target").point_of_no_return(),
+        Step::new(TransferStep::FinishSource, "finish-source"),
+        Step::new(TransferStep::FinishTarget, "finish-target"),
+    ];
+    const EXECUTION: Execution = Execution::Background;
+    const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
+
+    async fn admit(ctx: &mut Context, _: &Caller, params: &R) -> ApiResult<Admission> {
+        let transfer = params.plan(&ctx.app, &slot_owner(&ctx.app, params.unit()).await?).await?;
+        check_idle(&ctx.app, &transfer, None)?;
+        Ok(Admission::new(transfer.summary()).approval(change_approval(&ctx.app)))
+    }
+
+    async fn run(
+        ctx: &mut Context,
+        params: &R,
+        step: TransferStep,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let mut transfer = match step {
+            TransferStep::Preflight => preflight(&ctx.app, params).await?,
+            _ => stored(operation)?,
+        };
+        let progress = match step {
+            TransferStep::Preflight => {
+                check_idle(&ctx.app, &transfer, Some(operation)).map(|()| Progress::Done)?
+            }
+            TransferStep::Create => create_target(ctx, &transfer, operation).await?,
+            TransferStep::OpenTarget | TransferStep::FinishSource | TransferStep::FinishTarget => {
+                finish(&ctx.app, step, &transfer, operation).await?
+            }
+            _ => {
+                let source = ctx.app.require::<UnitSpec>(transfer.source.as_str()).await?;
+                let target = ctx.app.require::<UnitSpec>(transfer.target.as_str()).await?;
+                Box::pin(Attempt { ctx, operation, transfer: &mut transfer, source, target }.run(step))
+                    .await?
+            }
+        };
+        operation.status.result = Some(json!(transfer));
+        Ok(progress)
+    }
+
+    async fn undo(ctx: &mut Context, params: &R, step: TransferStep) -> ApiResult<()> {
+        if matches!(step, TransferStep::Preflight | TransferStep::Create) {
+            return Ok(());
+        }
+        // The first undo reopens the source, and leaves nothing for the others.
+        let mut source = slot_owner(&ctx.app, params.unit()).await?;
+        let Some(link) = source.status.link().cloned() else { return Ok(()) };
+        if link.is_upgrade {
+            handover::cancel(&mut source.status);
+        } else {
+            let mut target = ctx.app.require::<UnitSpec>(link.peer.as_str()).await?;
+            handover::unlink(&mut source.status);
+            handover::unlink(&mut target.status);
+            ctx.txn.save(&target)?;
+        }
+        Ok(ctx.txn.save(&source)?)
+    }
+}
+
+fn check_idle(app: &App, transfer: &Transfer, own: Option<&Operation>) -> ApiResult<()> {
+    [&transfer.source, &transfer.target]
+        .into_iter()
+        .try_for_each(|unit| check_exclusive(app, unit, EXCLUSIVE, own))
+}
+
+/// Creates a unit without slots that is otherwise like the source.
+async fn create_target(
+    ctx: &mut Context,
+    transfer: &Transfer,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let (name, now) = (transfer.target.as_str(), Timestamp::now());
+    if ctx.app.resources.get::<UnitSpec>(name).await?.is_some() {
+        return Ok(Progress::Done);
+    }
+    let source = ctx.app.require::<UnitSpec>(transfer.source.as_str()).await?;
+    let (home, version) = (transfer.home.clone(), transfer.version.clone());
+    let spec = UnitSpec { slots: Vec::new(), port: None, home, version, ..source.spec };
+    let mut target = Unit::new(name, spec.clone(), spec.initial_status(now));
+    target.status.ownership = Some(Ownership::default());
+    (target.metadata.uid, target.metadata.created_at) = (uuid::Uuid::new_v4().to_string(), Some(now));
+    target.metadata.labels = source.metadata.labels;
+    ctx.txn.save(&target)?;
+    for name in [&transfer.source, &transfer.target] {
+        ctx.txn = std::mem::take(&mut ctx.txn).put(format!("{USED_NAMES}{name}"), "{}");
+    }
+    operation.status.log("created", format!("{name} starts without slots"), now);
+    Ok(Progress::Done)
+}
+
+/// The steps after the switch. They cannot fail, because the target owns the slots.
+async fn finish(
+    app: &App,
+    step: TransferStep,
+    transfer: &Transfer,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let Transfer { source, target, .. } = transfer;
+    let (unit, command) = match (step, transfer.is_split()) {
+        (TransferStep::FinishSource, true) => (source, TransferCommand::CleanUp),
+        (TransferStep::FinishTarget, true) => (target, TransferCommand::CleanUp),
+        (TransferStep::FinishSource, false) => (source, TransferCommand::Follow),
+        _ => (target, TransferCommand::Confirm),
+    };
+    if command == TransferCommand::Follow {
+        let (old, new) = (
+            app.require::<UnitSpec>(source.as_str()).await?,
+            app.require::<UnitSpec>(target.as_str()).await?,
+        );
+        if let Err(reason) = handover::check_link(&new, &old) {
+            operation.status.log(
+                "warning",
+                format!("{reason}; a rollback copies the data again"),
+                Timestamp::now(),
+            );
+            return Ok(Progress::Done);
+        }
+    }
+    let progress = retry_on_primary(app, operation, unit, command).await?;
+    if progress == Progress::Done && step == TransferStep::FinishTarget {
+        let reason = if transfer.is_split() {
+            format!("{source} has slots {}, and {target} has {}", join(&transfer.kept), join(&transfer.slots))
+        } else {
+            format!("{target} serves; {source} is kept until `dujiang db upgrade finalize {target}`")
+        };
+        operation.status.log("completed", reason, Timestamp::now());
+    }
+    Ok(progress)
+}
+
+/// One attempt at a step that involves both units.
+struct Attempt<'a> {
+    ctx: &'a mut Context,
+    operation: &'a mut Operation,
+    transfer: &'a mut Transfer,
+    source: Unit,
+    target: Unit,
+}
+
+#[derive(Clone, Copy)]
+enum Side {
+    Source,
+    Target,
+}
+
+impl Attempt<'_> {
+    async fn run(&mut self, step: TransferStep) -> ApiResult<Progress> {
+        if step == TransferStep::Link {
+            return self.link().await;
+        }
+        let retry = |reason| {
+            rejected(format!("{reason}; {} keeps its slots, so run the operation again", self.source.name()))
+        };
+        handover::check_link(&self.source, &self.target).map_err(retry)?;
+        let (side, command) = match step {
+            TransferStep::Publish | TransferStep::Subscribe if !self.transfer.needs_copy => {
+                return Ok(Progress::Done);
+            }
+            TransferStep::PublishReverse | TransferStep::SubscribeReverse if self.transfer.is_split() => {
+                return Ok(Progress::Done);
+            }
+            TransferStep::Publish => (Side::Source, TransferCommand::Publish),
+            TransferStep::Subscribe => {
+                (Side::Target, TransferCommand::Copy(self.publisher(Side::Source).await?))
+            }
+            TransferStep::Copy => return self.wait_for_copy().await,
+            TransferStep::Compare => return self.compare().await,
+            TransferStep::BackUp => return self.back_up().await,
+            TransferStep::PublishReverse => (Side::Target, TransferCommand::Publish),
+            TransferStep::SubscribeReverse => {
+                (Side::Source, TransferCommand::PrepareReverse(self.publisher(Side::Target).await?))
+            }
+            TransferStep::CatchUp => {
+                (Side::Target, TransferCommand::CatchUp(self.publisher(Side::Source).await?))
+            }
+            TransferStep::Hold => return self.hold(),
+            TransferStep::Drain => return self.drain().await,
+            TransferStep::Seal => (Side::Source, TransferCommand::Seal),
+            TransferStep::TakeOver => {
+                let Transfer { slots, kept, .. } = &*self.transfer;
+                let split = self.transfer.is_split().then(|| [slots.clone(), kept.clone()]);
+                let (source, token) = (self.publisher(Side::Source).await?, self.operation.name().to_owned());
+                (Side::Target, TransferCommand::TakeOver { source, token, split })
+            }
+            _ => return self.switch(),
+        };
+        Ok(self.job::<()>(side, command).await?.map_or(Progress::Waiting, |()| Progress::Done))
+    }
+
+    fn log(&mut self, name: &str, reason: String) -> Progress {
+        self.operation.status.log(name, reason, Timestamp::now());
+        Progress::Done
+    }
+
+    async fn job<T: DeserializeOwned>(&mut self, side: Side, step: TransferCommand) -> ApiResult<Option<T>> {
+        let unit = match side {
+            Side::Source => &self.source,
+            Side::Target => &self.target,
+        };
+        run_job(&self.ctx.app, self.operation, (unit, &unit.status.home), on_primary(unit, step)).await
+    }
+
+    async fn publisher(&self, side: Side) -> ApiResult<Publisher> {
+        let (id, status): (&UnitId, _) = match side {
+            Side::Source => (&self.transfer.source, &self.source.status),
+            Side::Target => (&self.transfer.target, &self.target.status),
+        };
+        let (app, placement) = (&self.ctx.app, status.placement.get(&status.home));
+        let placement = placement.ok_or_else(|| rejected(format!("{id} has no primary")))?;
+        let (host, keyring) = (
+            app.require::<HostSpec>(placement.host.as_str()).await?,
+            Keyring::new(app.trust.secret.0.as_bytes()),
+        );
+        Ok(Publisher {
+            dc: status.home.clone(),
+            address: host.spec.socket(placement.port),
+            replication_password: Secret(keyring.password(id, REPLICATION_DATABASE_ROLE)),
+            maintenance_password: Secret(keyring.password(id, MAINTENANCE_DATABASE_ROLE)),
+        })
+    }
+
+    /// Why the target cannot take over yet: its commits must be as safe as the source's.
+    fn unready_target(&self) -> Option<String> {
+        let (name, Unit { spec, status, .. }) = (self.target.name(), &self.target);
+        let (replication, reason) = durability(spec, status);
+        let is_source_safe = durability(&self.source.spec, &self.source.status).0 == ConditionStatus::True;
+        if status.phase == Phase::Serving {
+            let is_weaker = spec.durability == Durability::Synchronous
+                && is_source_safe
+                && replication != ConditionStatus::True;
+            is_weaker.then(|| format!("{name}: {reason}"))
+        } else {
+            let state = ObservedState::of(&self.ctx.app, &self.target);
+            let error = state.fresh_report(&status.home).and_then(|report| report.error.as_ref());
+            Some(format!(
+                "{name} is {}{}",
+                status.phase,
+                error.map(|it| format!(": {it}")).unwrap_or_default()
+            ))
+        }
+    }
+
+    async fn link(&mut self) -> ApiResult<Progress> {
+        let (app, name) = (&self.ctx.app, &self.transfer.target);
+        let version = match (self.unready_target(), agents::running_version(app, &self.target).await) {
+            (None, Ok(version)) if self.source.status.phase == Phase::Serving => version,
+            (reason, _) => {
+                return Ok(wait(
+                    self.operation,
+                    reason.unwrap_or_else(|| "both primaries must serve".to_owned()),
+                )
+                .await);
+            }
+        };
+        if self.transfer.version.is_none() {
+            let running = agents::running_version(app, &self.source).await?;
+            if major_version(&running) != major_version(&version) {
+                let source = self.source.name();
+                return Err(rejected(format!(
+                    "{name} started on PostgreSQL {version}; pin {source} with `dujiang db upgrade {source} --to {running}` first"
+                )));
+            }
+        }
+        if self.target.status.link().is_some_and(|link| link.peer != self.transfer.source) {
+            return Err(rejected(format!("another operation has taken {name}")));
+        }
+        self.transfer.needs_copy = handover::check_link(&self.source, &self.target).is_err();
+        handover::link(&mut self.source.status, &self.transfer.target);
+        handover::link(&mut self.target.status, &self.transfer.source);
+        self.save_both()?;
+        let action = if self.transfer.needs_copy { "copies the data of" } else { "has followed" };
+        Ok(self.log(
+            "linked",
+            format!("{} runs PostgreSQL {version}, and {action} {}", self.target.name(), self.source.name()),
+        ))
+    }
+
+    async fn wait_for_copy(&mut self) -> ApiResult<Progress> {
+        Ok(match self.job(Side::Target, TransferCommand::Progress).await? {
+            Some(CopyProgress { ready, tables }) if ready == tables => Progress::Done,
+            Some(CopyProgress { ready, tables }) => {
+                // Tenths keep the event log short.
+                wait(self.operation, format!("{} % of {tables} tables are copied", ready * 10 / tables * 10))
+                    .await
+            }
+            None => Progress::Waiting,
+        })
+    }
+
+    async fn compare(&mut self) -> ApiResult<Progress> {
+        let command = TransferCommand::Compare(self.publisher(Side::Source).await?);
+        let Some(rows) = self.job::<u64>(Side::Target, command).await? else { return Ok(Progress::Waiting) };
+        self.transfer.rows_compared = Some(rows);
+        Ok(self.log("compared", format!("the schemas and {rows} rows are equal; statistics are gathered")))
+    }
+
+    /// The target is restorable from its first own commit on.
+    async fn back_up(&mut self) -> ApiResult<Progress> {
+        let (app, unit) = (&self.ctx.app, &self.target);
+        if !self.transfer.needs_copy
+            || app.resources.get::<BackupRepositorySpec>(unit.spec.repository()).await?.is_none()
+        {
+            return Ok(Progress::Done);
+        }
+        Ok(
+            match run_job(app, self.operation, (unit, &unit.status.home), Command::Backup { full: true })
+                .await?
+            {
+                Some(Backup { label, .. }) => {
+                    self.log("backed up", format!("{} has the backup {label}", self.target.name()))
+                }
+                None => Progress::Waiting,
+            },
+        )
+    }
+
+    fn hold(&mut self) -> ApiResult<Progress> {
+        if let Some(reason) = self.unready_target() {
+            return Err(rejected(reason));
+        }
+        handover::hold(&mut self.source.status, Timestamp::now());
+        self.ctx.txn.save(&self.source)?;
+        Ok(self.log("holding", format!("gateways hold the requests for {}", self.source.name())))
+    }
+
+    async fn drain(&mut self) -> ApiResult<Progress> {
+        let app = &self.ctx.app;
+        let deadline = Instant::now() + Duration::from_millis(app.timing.drain_ms_max);
+        loop {
+            let waiting = undrained_gateways(&ObservedState::of(app, &self.source).view(&self.source, None));
+            if waiting.is_empty() {
+                break;
+            } else if Instant::now() >= deadline {
+                return Err(rejected(format!("the cutover was aborted: {}", join(waiting))));
+            }
+            sleep(DRAIN_POLL).await;
+        }
+        handover::fence(&mut self.source.status);
+        self.ctx.txn.save(&self.source)?;
+        Ok(self.log("sealing", "no request is in flight".to_owned()))
+    }
+
+    fn switch(&mut self) -> ApiResult<Progress> {
+        let now = Timestamp::now();
+        self.transfer.hold_ms =
+            self.source.status.handover().map(|it| now.as_millisecond() - it.since.as_millisecond());
+        handover::commit(&mut self.source, &mut self.target, &self.transfer.slots, now).map_err(rejected)?;
+        self.save_both()?;
+        let (slots, target, source) = (join(&self.transfer.slots), self.target.name(), self.source.name());
+        Ok(self.log("switched", format!("{target} has the last commit of {source}, and owns slots {slots}")))
+    }
+
+    fn save_both(&mut self) -> ApiResult<()> {
+        self.ctx.txn.save(&self.source)?;
+        Ok(self.ctx.txn.save(&self.target)?)
+    }
+}

@@ -1,0 +1,275 @@
+//! Turns the request for an upgrade, a rollback or a split into a transfer of slots between two units.
+
+use async_trait::async_trait;
+use dujiang_api::operation::Params;
+use dujiang_api::ownership::{compress, expand};
+use dujiang_api::parameters::major_version;
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::unit::{Phase, Unit, UnitSpec};
+use dujiang_api::validation::join;
+use dujiang_api::{DcId, SlotRange, UnitId};
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::state::App;
+use dujiang_database::command::Command;
+use dujiang_database::operation::{RollBackUpgrade, SplitUnit, UpgradeDatabase};
+use serde::{Deserialize, Serialize};
+
+use super::steps::check_unlinked;
+use super::update::check_installed;
+use crate::agents::{self, rejected};
+
+/// Store key prefix of every name that a transfer has used. Hosts keep a deleted unit's files, so its name is not reused.
+pub(super) const USED_NAMES: &str = "used-unit-names/";
+
+/// The result of a transfer's operation.
+#[derive(Debug, Serialize, Deserialize)]
+pub(super) struct Transfer {
+    pub(super) source: UnitId,
+    pub(super) target: UnitId,
+    /// The slots that move.
+    pub(super) slots: Vec<SlotRange>,
+    /// The slots that stay; none unless this is a split.
+    pub(super) kept: Vec<SlotRange>,
+    /// The target's release, unless it follows the default of its hosts.
+    pub(super) version: Option<String>,
+    /// The target's first home.
+    pub(super) home: DcId,
+    /// False if the target has followed the source since an earlier cutover.
+    pub(super) needs_copy: bool,
+    /// The rows that the comparison has found equal.
+    pub(super) rows_compared: Option<u64>,
+    /// From holding requests until the slots were switched, in milliseconds.
+    pub(super) hold_ms: Option<i64>,
+}
+
+impl Transfer {
+    fn of_all_slots(source: &Unit, target: UnitId, version: Option<String>) -> ApiResult<Self> {
+        Ok(Self {
+            source: UnitId::new(source.name()).map_err(ApiError::internal)?,
+            target,
+            slots: source.spec.slots.clone(),
+            kept: Vec::new(),
+            version,
+            home: source.status.home.clone(),
+            needs_copy: true,
+            rows_compared: None,
+            hold_ms: None,
+        })
+    }
+
+    pub(super) fn is_split(&self) -> bool {
+        !self.kept.is_empty()
+    }
+
+    pub(super) fn summary(&self) -> String {
+        let version = self.version.as_ref().map(|it| format!(" on PostgreSQL {it}")).unwrap_or_default();
+        format!("transfer slots {} from {} to {}{version}", join(&self.slots), self.source, self.target)
+    }
+}
+
+/// The parameters of a workflow that transfers slots.
+#[async_trait]
+pub(super) trait TransferRequest: Params {
+    /// The unit that the request names.
+    fn unit(&self) -> &UnitId;
+
+    /// Chooses the target and the slots, without asking any agent for more than its report.
+    async fn plan(&self, app: &App, source: &Unit) -> ApiResult<Transfer>;
+}
+
+/// The named unit, or its peer if that one has the slots.
+pub(super) async fn slot_owner(app: &App, id: &UnitId) -> ApiResult<Unit> {
+    let unit = app.require::<UnitSpec>(id.as_str()).await?;
+    match unit.status.link() {
+        _ if !unit.spec.slots.is_empty() => Ok(unit),
+        Some(link) => app.require::<UnitSpec>(link.peer.as_str()).await,
+        None => Err(rejected(format!("{id} has no slots; `dujiang delete unit {id}` removes it"))),
+    }
+}
+
+/// The other unit of an upgrade that is not finalized.
+pub(super) async fn upgrade_peer(app: &App, unit: &Unit) -> ApiResult<Unit> {
+    let link = unit.status.link().filter(|link| link.is_upgrade);
+    let link = link
+        .ok_or_else(|| rejected(format!("{} has no major upgrade that awaits finalization", unit.name())))?;
+    app.require::<UnitSpec>(link.peer.as_str()).await
+}
+
+/// Plans a transfer, and checks on the hosts that it is possible. Changes nothing.
+pub(super) async fn preflight(app: &App, request: &impl TransferRequest) -> ApiResult<Transfer> {
+    let source = slot_owner(app, request.unit()).await?;
+    let transfer = request.plan(app, &source).await?;
+    if source.status.phase != Phase::Serving {
+        return Err(rejected(format!("{} is {}", source.name(), source.status.phase)));
+    }
+    if let Some(version) = transfer.version.as_ref().filter(|_| source.status.link().is_none()) {
+        check_installed(app, &source, version).await?;
+    }
+    agents::call::<()>(app, &source, &source.status.home, Command::CheckReplicable).await?;
+    Ok(transfer)
+}
+
+async fn running_major(app: &App, unit: &Unit) -> ApiResult<u64> {
+    major_version(&agents::running_version(app, unit).await?).map_err(rejected)
+}
+
+/// The first of `names` that is unused, or names the leftover of a failed transfer with this `version`.
+async fn free_name(app: &App, source: &Unit, version: Option<&str>, names: Vec<String>) -> ApiResult<UnitId> {
+    for name in &names {
+        let id = UnitId::new(name).map_err(|error| ApiError::invalid(format!("params.into: {error}")))?;
+        let is_free = match app.resources.get::<UnitSpec>(name).await? {
+            None => app.store().get(&format!("{USED_NAMES}{name}")).await?.is_none(),
+            Some(unit) => {
+                let (spec, wanted) = (&unit.spec, &source.spec);
+                spec.slots.is_empty()
+                    && unit.status.link().is_none()
+                    && (&spec.application, &spec.replicas, unit.version())
+                        == (&wanted.application, &wanted.replicas, version)
+            }
+        };
+        if is_free {
+            return Ok(id);
+        }
+    }
+    Err(rejected(format!("the name {} is or was in use; choose another with --into", join(names.first()))))
+}
+
+/// The requested name, or else the defaults for the numbers from 1.
+fn candidates(into: Option<&UnitId>, default: impl Fn(u32) -> String) -> Vec<String> {
+    into.map_or_else(|| (1..10_000).map(default).collect(), |name| vec![name.to_string()])
+}
+
+/// A name without its trailing `-pgMAJOR` or `-pgMAJOR-N`.
+fn base_name(name: &str) -> &str {
+    let is_suffix =
+        |rest: &str| !rest.is_empty() && rest.bytes().all(|byte| byte.is_ascii_digit() || byte == b'-');
+    name.rsplit_once("-pg").filter(|(_, rest)| is_suffix(rest)).map_or(name, |(base, _)| base)
+}
+
+#[async_trait]
+impl TransferRequest for UpgradeDatabase {
+    fn unit(&self) -> &UnitId {
+        &self.database
+    }
+
+    async fn plan(&self, app: &App, source: &Unit) -> ApiResult<Transfer> {
+        let major = major_version(&self.version)
+            .map_err(|error| ApiError::invalid(format!("params.version: {error}")))?;
+        let (running, version) = (running_major(app, source).await?, Some(self.version.as_str()));
+        if running >= major {
+            let name = source.name();
+            return Err(rejected(format!(
+                "{name} runs PostgreSQL {running}; only `dujiang db upgrade rollback` leads to an earlier one"
+            )));
+        }
+        let target = match upgrade_peer(app, source).await {
+            // The upgrade was rolled back, and its unit still follows.
+            Ok(peer) if peer.version() == version => UnitId::new(peer.name()).map_err(ApiError::internal)?,
+            _ => {
+                check_unlinked(source)?;
+                let first = format!("{}-pg{major}", base_name(source.name()));
+                let default = |number| if number == 1 { first.clone() } else { format!("{first}-{number}") };
+                free_name(app, source, version, candidates(self.into.as_ref(), default)).await?
+            }
+        };
+        Transfer::of_all_slots(source, target, Some(self.version.clone()))
+    }
+}
+
+#[async_trait]
+impl TransferRequest for RollBackUpgrade {
+    fn unit(&self) -> &UnitId {
+        &self.database
+    }
+
+    async fn plan(&self, app: &App, source: &Unit) -> ApiResult<Transfer> {
+        let peer = upgrade_peer(app, source).await?;
+        let version = agents::running_version(app, &peer).await?;
+        if major_version(&version).map_err(rejected)? > running_major(app, source).await? {
+            return Err(rejected(format!("the upgrade of {} is rolled back already", source.name())));
+        }
+        Transfer::of_all_slots(source, UnitId::new(peer.name()).map_err(ApiError::internal)?, Some(version))
+    }
+}
+
+#[async_trait]
+impl TransferRequest for SplitUnit {
+    fn unit(&self) -> &UnitId {
+        &self.database
+    }
+
+    async fn plan(&self, app: &App, source: &Unit) -> ApiResult<Transfer> {
+        let (name, spec) = (source.name(), &source.spec);
+        check_unlinked(source)?;
+        let application = app.require::<ApplicationSpec>(spec.application.as_str()).await?;
+        if application.spec.hooks.is_none_or(|hooks| hooks.split.is_none()) {
+            return Err(rejected(format!(
+                "{} declares no hooks.split, so its units cannot be split",
+                spec.application
+            )));
+        }
+        let (slots, kept) = divide(&spec.slots, &self.slots).ok_or_else(|| {
+            ApiError::invalid(format!(
+                "params.slots: must be some, but not all, of the slots of {name} ({})",
+                join(&spec.slots)
+            ))
+        })?;
+        let home = self.home.clone().unwrap_or_else(|| source.status.home.clone());
+        if !spec.replicas.contains(&home) {
+            return Err(ApiError::invalid(format!("params.home: must be one of {}", join(&spec.replicas))));
+        }
+        let prefix = base_name(name).trim_end_matches(|it: char| it.is_ascii_digit()).trim_end_matches('-');
+        let is_upgraded = |name: &String| {
+            app.cache().units.keys().any(|id| id.as_str() != name && base_name(id.as_str()) == name)
+        };
+        let mut names = candidates(self.into.as_ref(), |number| format!("{prefix}-{number}"));
+        names.retain(|name| self.into.is_some() || !is_upgraded(name));
+        let target = free_name(app, source, source.version(), names).await?;
+        Ok(Transfer {
+            slots,
+            kept,
+            home,
+            ..Transfer::of_all_slots(source, target, source.version().map(str::to_owned))?
+        })
+    }
+}
+
+/// The slots that move and those that stay. By default the upper half moves. `None` unless both parts have slots.
+fn divide(owned: &[SlotRange], requested: &[SlotRange]) -> Option<(Vec<SlotRange>, Vec<SlotRange>)> {
+    let mut kept = expand(owned);
+    let (total, moved) = (
+        kept.len(),
+        if requested.is_empty() { kept[kept.len().div_ceil(2)..].to_vec() } else { expand(requested) },
+    );
+    kept.retain(|slot| moved.binary_search(slot).is_err());
+    (!kept.is_empty() && !moved.is_empty() && kept.len() + moved.len() == total)
+        .then(|| (compress(&moved), compress(&kept)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn divides_slots() {
+        let ranges =
+            |text: &str| text.split_whitespace().map(|it| it.parse().unwrap()).collect::<Vec<SlotRange>>();
+        for (owned, requested, expected) in [
+            ("0-5460", "", Some(("2731-5460", "0-2730"))),
+            ("10-19 0-1", "", Some(("14-19", "0-1 10-13"))),
+            ("0-9", "3-4 4-5", Some(("3-5", "0-2 6-9"))),
+            ("7", "", None),
+            ("0-9", "0-9", None),
+            ("0-9", "5-10", None),
+        ] {
+            let expected = expected.map(|(moved, kept)| (ranges(moved), ranges(kept)));
+            assert_eq!(divide(&ranges(owned), &ranges(requested)), expected, "{owned} / {requested}");
+        }
+    }
+
+    #[test]
+    fn strips_only_version_suffixes() {
+        let names = ["unit-1", "unit-1-pg18", "unit-1-pg18-2", "a-pgx", "a-pg"].map(base_name);
+        assert_eq!(names, ["unit-1", "unit-1", "unit-1", "a-pgx", "a-pg"]);
+    }
+}

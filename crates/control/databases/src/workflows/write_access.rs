@@ -1,0 +1,86 @@
+//! The `grant-write-access` workflow. The approved operation is itself the grant.
+
+use std::time::Duration;
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::Code;
+use dujiang_api::operation::Operation;
+use dujiang_api::operation::{OperationSpec, OperationState};
+use dujiang_api::unit::UnitSpec;
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_apiserver::state::App;
+use dujiang_database::operation::GrantWriteAccess;
+use dujiang_workflow::{Progress, Step};
+use jiff::Timestamp;
+
+use super::steps::APPROVAL_TTL;
+
+const DURATION: Duration = Duration::from_secs(3600);
+const REASON_CHARS_MAX: usize = 200;
+
+pub(super) struct WriteAccessWorkflow;
+
+#[async_trait]
+impl Workflow for WriteAccessWorkflow {
+    type Params = GrantWriteAccess;
+    type Step = ();
+
+    const STEPS: &'static [Step<()>] = &[Step::new((), "grant")];
+    const EXECUTION: Execution = Execution::Inline;
+    const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
+
+    async fn admit(
+        ctx: &mut Context,
+        _: &Caller,
+        GrantWriteAccess { database, reason }: &GrantWriteAccess,
+    ) -> ApiResult<Admission> {
+        ctx.app.require::<UnitSpec>(database.as_str()).await?;
+        if !(1..=REASON_CHARS_MAX).contains(&reason.trim().chars().count())
+            || reason.contains(char::is_control)
+        {
+            return Err(ApiError::invalid(format!(
+                "params.reason: must be one line of 1 to {REASON_CHARS_MAX} characters"
+            )));
+        }
+        Ok(Admission::new(format!("write to {database} with psql for one hour: {reason}"))
+            .approval(APPROVAL_TTL))
+    }
+
+    async fn run(
+        _: &mut Context,
+        params: &GrantWriteAccess,
+        (): (),
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let (now, user) = (Timestamp::now(), &operation.spec.requested_by);
+        let reason = format!(
+            "{user} can run `dujiang db psql {} --write` until {:.0}",
+            params.database,
+            now + DURATION
+        );
+        operation.status.log("granted", reason, now);
+        Ok(Progress::Done)
+    }
+}
+
+/// How much longer the caller may write to a unit.
+pub(crate) async fn remaining(app: &App, caller: &Caller, unit: &str) -> ApiResult<Duration> {
+    let remaining = |operation: &Operation| {
+        let is_own =
+            operation.spec.requested_by == caller.name && operation.status.state == OperationState::Succeeded;
+        operation
+            .spec
+            .parse::<GrantWriteAccess>()
+            .filter(|grant| is_own && grant.database.as_str() == unit)?;
+        let granted = operation.status.events.iter().find(|event| event.name == "granted")?.at;
+        Duration::try_from((granted + DURATION).duration_since(Timestamp::now())).ok()
+    };
+    app.resources.list::<OperationSpec>().await?.iter().filter_map(remaining).max().ok_or_else(|| {
+        let detail =
+            format!("writing needs an approval; run `dujiang db request-write {unit} --reason TEXT`");
+        ApiError::new(Code::Forbidden, detail)
+    })
+}

@@ -1,0 +1,69 @@
+//! The `MigrationSet` kind: the schema migrations that all units of an application should have.
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::platform::{ApplicationSpec, Empty};
+use crate::{AccessClass, AppId, FieldErrors, Kind, Object, Reference, ResourceSet, Scope};
+
+/// Leaves room for JSON escapes within one value of the store.
+const SQL_BYTES_MAX: usize = 384 * 1024;
+
+/// The schema migrations of the application with the same name. The `migrate` workflow applies them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MigrationSetSpec {
+    /// In ascending order of versions.
+    pub migrations: Vec<Migration>,
+}
+
+/// One change of a schema. It runs in one transaction, and must not be edited once a unit has applied it.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Migration {
+    /// A positive sequence number.
+    pub version: i32,
+    /// SQL statements, without transaction control.
+    pub sql: String,
+}
+
+impl Kind for MigrationSetSpec {
+    type Status = Empty;
+
+    const KIND: &'static str = "MigrationSet";
+    const PLURAL: &'static str = "migrationsets";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[("Generation", "/metadata/generation")];
+    const RELATED: &'static [&'static str] = &[ApplicationSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::Platform;
+
+    fn initial_status(&self, _now: Timestamp) -> Empty {
+        Empty {}
+    }
+
+    fn validate(new: &Object<Self>, _: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+        let (migrations, mut previous) = (&new.spec.migrations, 0);
+        for (index, Migration { version, sql }) in migrations.iter().enumerate() {
+            let field = format!("spec.migrations[{index}]");
+            errors.require(
+                *version > previous,
+                &format!("{field}.version"),
+                format!("must exceed {previous}"),
+            );
+            errors.require(!sql.contains('\0'), &format!("{field}.sql"), "must not contain a NUL character");
+            previous = *version;
+        }
+        let bytes: usize = migrations.iter().map(|migration| migration.sql.len()).sum();
+        let message =
+            format!("has {bytes} bytes of SQL, and the limit is {SQL_BYTES_MAX}; omit the oldest migrations");
+        errors.require(bytes <= SQL_BYTES_MAX, "spec.migrations", message);
+    }
+
+    fn references(resource: &Object<Self>) -> Vec<Reference> {
+        vec![Reference::to::<ApplicationSpec>("metadata.name", resource.name())]
+    }
+
+    fn scope(resource: &Object<Self>) -> Scope {
+        Scope { application: AppId::new(resource.name()).ok(), ..Scope::default() }
+    }
+}

@@ -1,0 +1,69 @@
+//! The state of a slot transfer between two units, by which a major upgrade or a split replaces a database (ADR 0063).
+
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::{Epoch, Slot, SlotRange, UnitId};
+
+/// The part of a unit's status that transfers maintain. A unit has none before its first transfer.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Ownership {
+    /// Raised by every change of the slots that the fence admits, so that a delayed agent cannot revert a later one.
+    pub generation: u64,
+    /// How often the unit was split.
+    pub splits: u32,
+    /// When the unit last gained or lost slots. Earlier backups hold other slots.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[schema(value_type = Option<String>, format = DateTime)]
+    pub changed_at: Option<Timestamp>,
+    /// The logical replication with another unit.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub link: Option<ReplicationLink>,
+    /// The cutover in progress, during which gateways hold the unit's requests.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub handover: Option<Handover>,
+}
+
+/// One end of a logical replication. The unit with slots publishes, and the one without subscribes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReplicationLink {
+    /// The other unit.
+    pub peer: UnitId,
+    /// This unit's epoch when replication began. If it is absent or has ended, the data must be copied again.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub epoch: Option<Epoch>,
+    /// Whether an upgrade has cut over between the two units, and awaits its finalization.
+    pub is_upgrade: bool,
+}
+
+/// A cutover of slots to the linked unit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Handover {
+    /// When gateways were told to hold requests.
+    #[schema(value_type = String, format = DateTime)]
+    pub since: Timestamp,
+    /// Whether the requests have drained, and the fence must admit nothing.
+    pub is_fenced: bool,
+}
+
+/// Formats slots as a PostgreSQL `int4multirange`, such as `{[0,99],[200,299]}`.
+pub fn multirange(slots: &[SlotRange]) -> String {
+    let ranges: Vec<_> = slots.iter().map(|it| format!("[{},{}]", it.first.get(), it.last.get())).collect();
+    format!("{{{}}}", ranges.join(","))
+}
+
+/// The slots of these ranges in ascending order.
+pub fn expand(ranges: &[SlotRange]) -> Vec<Slot> {
+    let slots = ranges.iter().flat_map(|range| range.first.get()..=range.last.get());
+    let mut slots: Vec<Slot> = slots.filter_map(Slot::new).collect();
+    slots.sort_unstable();
+    slots.dedup();
+    slots
+}
+
+/// The fewest ranges that cover ascending slots.
+pub fn compress(slots: &[Slot]) -> Vec<SlotRange> {
+    let runs = slots.chunk_by(|a, b| a.get() + 1 == b.get());
+    runs.filter_map(|run| Some(SlotRange { first: *run.first()?, last: *run.last()? })).collect()
+}

@@ -1,0 +1,134 @@
+//! The schema of a unit's database, and its drift from the application's migrations and from the other units.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use data_encoding::HEXLOWER;
+use dujiang_api::UnitId;
+use dujiang_api::migration::Migration;
+use serde::{Deserialize, Serialize};
+use sha2::{Digest as _, Sha256};
+use utoipa::ToSchema;
+
+/// The definition of each object by its type and name, such as `column public.accounts.state`.
+pub type SchemaObjects = BTreeMap<String, String>;
+
+/// What a primary reports about its schema.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct SchemaState {
+    /// The checksum of each applied migration, by version.
+    pub applied: BTreeMap<i32, String>,
+    /// The application's objects, without partitions.
+    pub objects: SchemaObjects,
+}
+
+/// The SHA-256 of a migration's SQL, in hexadecimal.
+pub fn checksum(migration: &Migration) -> String {
+    HEXLOWER.encode(&Sha256::digest(&migration.sql))
+}
+
+/// One unit's entry in `GET /v1/applications/{name}/schema`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct SchemaDrift {
+    /// The highest applied version.
+    pub version: Option<i32>,
+    /// Versions that the unit has yet to apply.
+    pub pending: Vec<i32>,
+    /// Versions that it has applied with other SQL.
+    pub edited: Vec<i32>,
+    /// How its objects differ from the most common schema among the units with the same migrations.
+    pub differences: Vec<String>,
+    /// Why its schema is unknown.
+    pub error: Option<String>,
+}
+
+impl SchemaDrift {
+    /// Compares one unit's applied migrations with the desired ones.
+    pub fn of(state: &SchemaState, desired: &[Migration]) -> Self {
+        let mut drift = Self { version: state.applied.keys().next_back().copied(), ..Self::default() };
+        for migration in desired {
+            match state.applied.get(&migration.version) {
+                None => drift.pending.push(migration.version),
+                Some(applied) if *applied != checksum(migration) => drift.edited.push(migration.version),
+                Some(_) => {}
+            }
+        }
+        drift
+    }
+
+    /// Whether the unit is known to have the desired schema.
+    pub fn is_clean(&self) -> bool {
+        *self == Self { version: self.version, ..Self::default() }
+    }
+}
+
+/// Describes each object in which `actual` differs from `expected`.
+pub fn differences(expected: &SchemaObjects, actual: &SchemaObjects) -> Vec<String> {
+    let names: BTreeSet<_> = expected.keys().chain(actual.keys()).collect();
+    let describe = |name: &String| match (expected.get(name), actual.get(name)) {
+        (Some(_), None) => Some(format!("{name} is missing")),
+        (None, Some(_)) => Some(format!("{name} is unexpected")),
+        (expected, actual) => (expected != actual).then(|| format!("{name} has another definition")),
+    };
+    names.into_iter().filter_map(describe).collect()
+}
+
+/// The drift of every unit. Of equally common schemas, that of the first unit is the reference.
+pub fn drift(
+    units: &BTreeMap<UnitId, Result<SchemaState, String>>,
+    desired: &[Migration],
+) -> BTreeMap<UnitId, SchemaDrift> {
+    let mut counts = Vec::<(&SchemaState, usize)>::new();
+    for state in units.values().flatten() {
+        match counts.iter_mut().find(|(other, _)| *other == state) {
+            Some((_, count)) => *count += 1,
+            None => counts.push((state, 1)),
+        }
+    }
+    let entry = |state: &Result<SchemaState, String>| match state {
+        Err(error) => SchemaDrift { error: Some(error.clone()), ..SchemaDrift::default() },
+        Ok(state) => {
+            let peers = counts.iter().rev().filter(|(other, _)| other.applied == state.applied);
+            let reference = peers.max_by_key(|(_, count)| *count).map_or(state, |(other, _)| other);
+            SchemaDrift {
+                differences: differences(&reference.objects, &state.objects),
+                ..SchemaDrift::of(state, desired)
+            }
+        }
+    };
+    units.iter().map(|(unit, state)| (unit.clone(), entry(state))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reports_pending_edited_and_manual_changes() {
+        let desired = [1, 2].map(|version| Migration { version, sql: format!("SELECT {version}") });
+        let state = |versions: usize, objects: &[(&str, &str)]| SchemaState {
+            applied: desired[..versions].iter().map(|it| (it.version, checksum(it))).collect(),
+            objects: objects.iter().map(|(name, text)| ((*name).to_owned(), (*text).to_owned())).collect(),
+        };
+        let mut edited = state(2, &[]);
+        edited.applied.insert(1, "00".to_owned());
+        let common = state(2, &[("column a", "text"), ("index i", "")]);
+        let states = [
+            Ok(state(2, &[("column a", "integer"), ("column b", "text")])),
+            Ok(common.clone()),
+            Ok(common),
+            Ok(state(1, &[])),
+            Ok(edited),
+            Err("unreachable".to_owned()),
+        ];
+        let units = (1..).map(|number| UnitId::new(format!("u{number}")).unwrap()).zip(states).collect();
+        let report: Vec<_> = drift(&units, &desired).into_values().collect();
+        assert_eq!(
+            report.iter().map(SchemaDrift::is_clean).collect::<Vec<_>>(),
+            [false, true, true, false, false, false]
+        );
+        let manual = ["column a has another definition", "column b is unexpected", "index i is missing"];
+        assert_eq!(report[0].differences, manual);
+        assert_eq!((&report[3].pending[..], report[3].differences.len()), (&[2][..], 0));
+        assert_eq!(report[4].edited, [1]);
+    }
+}

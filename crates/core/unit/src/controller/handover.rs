@@ -1,0 +1,121 @@
+//! The transitions of two units between which slots are transferred: link, hold, fence, then commit or cancel.
+//!
+//! Logical replication does not survive a change of either primary, so every transition requires the epochs under which it
+//! began. The caller commits the changes of both records in one transaction, conditional on their revisions.
+
+use dujiang_api::ownership::{Handover, Ownership, ReplicationLink, compress, expand};
+use dujiang_api::unit::{Phase, Unit, UnitStatus};
+use dujiang_api::{SlotRange, UnitId};
+use jiff::{SignedDuration, Timestamp};
+
+use super::change::{Decision, change_within_phase};
+use crate::view::View;
+
+/// The unit's controller cancels a longer handover, so that a stalled or paused workflow cannot block writes.
+pub const HANDOVER_TIMEOUT: SignedDuration = SignedDuration::from_secs(6);
+
+fn ownership(status: &mut UnitStatus) -> &mut Ownership {
+    status.ownership.get_or_insert_default()
+}
+
+/// Records that replication with `peer` starts under the unit's current epoch.
+pub fn link(status: &mut UnitStatus, peer: &UnitId) {
+    let is_upgrade = status.link().is_some_and(|link| link.is_upgrade);
+    ownership(status).link =
+        Some(ReplicationLink { peer: peer.clone(), epoch: Some(status.epoch), is_upgrade });
+}
+
+/// Ends replication, and with it any handover.
+pub fn unlink(status: &mut UnitStatus) {
+    cancel(status);
+    ownership(status).link = None;
+}
+
+/// Checks that nothing has interrupted the replication between two units.
+///
+/// # Errors
+/// The interruption.
+pub fn check_link(source: &Unit, target: &Unit) -> Result<(), String> {
+    for (unit, peer) in [(source, target), (target, source)] {
+        let (name, status) = (unit.name(), &unit.status);
+        match status.link().filter(|link| link.peer.as_str() == peer.name()).and_then(|link| link.epoch) {
+            Some(epoch) if epoch == status.epoch && status.phase == Phase::Serving => {}
+            Some(_) => {
+                return Err(format!("the primary of {name} has changed, which ends logical replication"));
+            }
+            None => return Err(format!("the replication of {name} with {} was interrupted", peer.name())),
+        }
+    }
+    Ok(())
+}
+
+/// Makes gateways hold the source's requests.
+pub fn hold(source: &mut UnitStatus, now: Timestamp) {
+    ownership(source).handover.get_or_insert(Handover { since: now, is_fenced: false });
+}
+
+/// Makes the source's agent close the fence. It has no effect after a cancellation.
+pub fn fence(source: &mut UnitStatus) {
+    let ownership = ownership(source);
+    if let Some(handover) = &mut ownership.handover {
+        ownership.generation += u64::from(!std::mem::replace(&mut handover.is_fenced, true));
+    }
+}
+
+/// Reopens the source. The target may have stopped replicating, so its data is no longer trusted.
+pub fn cancel(source: &mut UnitStatus) {
+    let ownership = ownership(source);
+    ownership.generation += u64::from(ownership.handover.take().is_some());
+    if let Some(link) = &mut ownership.link {
+        link.epoch = None;
+    }
+}
+
+/// Gives `slots` to the target. The caller has proven that the target holds every commit of the fenced source.
+///
+/// If the source keeps no slot, the units stay linked for a rollback. Otherwise this is a split.
+///
+/// # Errors
+/// If the proof has lapsed, because a primary has changed or the handover was cancelled.
+pub fn commit(
+    source: &mut Unit,
+    target: &mut Unit,
+    slots: &[SlotRange],
+    now: Timestamp,
+) -> Result<(), String> {
+    check_link(source, target)?;
+    let (mut kept, moved) = (expand(&source.spec.slots), expand(slots));
+    if !source.status.is_fenced() || moved.iter().any(|slot| kept.binary_search(slot).is_err()) {
+        return Err(format!("{} is not fenced, or does not own the slots", source.name()));
+    }
+    kept.retain(|slot| moved.binary_search(slot).is_err());
+    let is_split = !kept.is_empty();
+    ownership(&mut source.status).splits += u32::from(is_split);
+    for (unit, slots) in [(source, kept), (target, moved)] {
+        unit.spec.slots = compress(&slots);
+        unit.metadata.generation += 1;
+        let ownership = ownership(&mut unit.status);
+        (ownership.handover, ownership.changed_at) = (None, Some(now));
+        ownership.link = ownership
+            .link
+            .take()
+            .filter(|_| !is_split)
+            .map(|link| ReplicationLink { is_upgrade: true, ..link });
+    }
+    Ok(())
+}
+
+/// The cancelled status, if the handover has outlived its timeout or its epoch.
+pub fn expired(status: &UnitStatus, now: Timestamp) -> Option<UnitStatus> {
+    let is_late = now.duration_since(status.handover()?.since).abs() > HANDOVER_TIMEOUT;
+    (is_late || status.link().and_then(|link| link.epoch) != Some(status.epoch)).then(|| {
+        let mut status = status.clone();
+        cancel(&mut status);
+        status
+    })
+}
+
+pub(super) fn expire(view: &View) -> Option<Decision> {
+    let status = expired(&view.unit.status, view.wall)?;
+    Some(change_within_phase(status, "the handover of slots was cancelled".to_owned()))
+}

@@ -1,0 +1,130 @@
+//! Applies the unit's slots, link and passwords to its primary, and runs the steps of slot transfers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dujiang_api::hooks::SplitHooks;
+use dujiang_api::unit::{Phase, Unit};
+use dujiang_api::{Epoch, Revision};
+use dujiang_database::command::TransferCommand;
+use dujiang_postgres::PostgresError;
+use serde_json::{Value, json};
+use tokio::time::timeout;
+
+use super::state::Maintenance;
+use crate::cache::ResourceCache;
+
+/// How often an unchanged fence is verified.
+const ENFORCE_INTERVAL: Duration = Duration::from_secs(10);
+/// Short, because requests may be waiting for the fence to open.
+const ENFORCE_RETRY: Duration = Duration::from_millis(50);
+/// Allows for the agent's watch to lag behind the control plane.
+const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
+
+impl Maintenance {
+    /// The unit, if this replica is its serving primary.
+    fn serving_unit(&self, resources: &ResourceCache) -> Option<Arc<Unit>> {
+        self.unit(resources).filter(|unit| {
+            let status = &unit.status;
+            matches!(status.phase, Phase::Serving | Phase::Holding { .. })
+                && status.home == self.replica.settings().dc
+                && self.replica.state().primary_epoch == Some(status.epoch)
+        })
+    }
+
+    fn split_hooks(&self) -> Option<SplitHooks> {
+        let resources = self.resources.borrow();
+        resources.applications.get(&self.replica.settings().application)?.spec.hooks.as_ref()?.split.clone()
+    }
+
+    /// Runs until the agent's cache closes.
+    pub(super) async fn enforce_while_primary(&self) {
+        let (mut resources, mut last_error) = (self.resources.clone(), None);
+        let revision = |resources: &ResourceCache| Some(self.serving_unit(resources)?.metadata.revision);
+        loop {
+            let before = revision(&resources.borrow_and_update());
+            let error = self.enforce_record().await.err().map(|error| error.chain());
+            if error.is_some() && error != last_error {
+                tracing::warn!(unit = %self.name(), error, "cannot apply the unit's slots or passwords");
+            }
+            last_error = error;
+            let pause = if last_error.is_some() { ENFORCE_RETRY } else { ENFORCE_INTERVAL };
+            if matches!(timeout(pause, resources.wait_for(|it| revision(it) != before)).await, Ok(Err(_))) {
+                return;
+            }
+        }
+    }
+
+    /// Applies the latest record, and returns it. `None` means that the replica is not the serving primary.
+    async fn enforce_record(&self) -> Result<Option<Arc<Unit>>, PostgresError> {
+        let mut enforced = self.enforced.lock().await;
+        let Some(unit) = self.serving_unit(&self.resources.borrow()) else { return Ok(None) };
+        let (status, before) = (&unit.status, enforced.as_ref().map(|unit| &unit.status));
+        let before = before.filter(|before| before.epoch == status.epoch);
+        self.replica.apply_slots(&unit, self.split_hooks().as_ref()).await?;
+        if status.password_generation != before.map_or(0, |before| before.password_generation) {
+            self.replica.set_passwords(status.password_generation).await?;
+        }
+        if status.ownership.is_some()
+            && status.link().is_none()
+            && before.is_none_or(|before| before.link().is_some())
+        {
+            self.replica.end_replication().await?;
+        }
+        *enforced = Some(unit.clone());
+        Ok(Some(unit))
+    }
+
+    /// Runs a step once a record of at least `revision` is in force. The step ends early if the unit's link or epoch does.
+    pub(super) async fn transfer(
+        &self,
+        revision: Revision,
+        epoch: Epoch,
+        step: TransferCommand,
+    ) -> Result<Value, PostgresError> {
+        let (mut resources, failed) =
+            (self.resources.clone(), |reason: &str| PostgresError::State(reason.to_owned()));
+        let is_known =
+            |it: &ResourceCache| self.unit(it).is_some_and(|unit| unit.metadata.revision >= revision);
+        if !matches!(timeout(RECORD_TIMEOUT, resources.wait_for(is_known)).await, Ok(Ok(_))) {
+            return Err(failed("the agent has not received the unit's record"));
+        }
+        self.enforce_record().await?;
+        let needs_link = !matches!(step, TransferCommand::Confirm | TransferCommand::CleanUp);
+        let has_ended = |resources: &ResourceCache| {
+            self.serving_unit(resources).is_none_or(|unit| {
+                unit.status.epoch != epoch
+                    || needs_link && unit.status.link().and_then(|link| link.epoch) != Some(epoch)
+            })
+        };
+        let ended = async { drop(resources.wait_for(has_ended).await) };
+        tokio::select! {
+            biased;
+            () = ended => Err(failed("the unit's primary has changed, or the transfer was cancelled")),
+            result = self.run_step(step) => result,
+        }
+    }
+
+    async fn run_step(&self, step: TransferCommand) -> Result<Value, PostgresError> {
+        let (replica, hooks) = (&self.replica, self.split_hooks());
+        Ok(match step {
+            TransferCommand::Confirm => Value::Null,
+            TransferCommand::Publish => json!(replica.publish().await?),
+            TransferCommand::Copy(source) => json!(replica.copy_from_publisher(&source).await?),
+            TransferCommand::Progress => json!(replica.copy_progress().await?),
+            TransferCommand::Compare(source) => json!(Box::pin(replica.compare_with(&source)).await?),
+            TransferCommand::PrepareReverse(target) => json!(replica.prepare_reverse(&target).await?),
+            TransferCommand::CatchUp(source) => json!(replica.catch_up_with(&source).await?),
+            TransferCommand::Seal => json!(replica.seal().await?),
+            TransferCommand::TakeOver { source, token, split } => {
+                json!(
+                    replica
+                        .take_over(&source, &token, split.as_ref().map(|slots| (slots, hooks.as_ref())))
+                        .await?
+                )
+            }
+            TransferCommand::Follow => json!(replica.follow_publisher().await?),
+            TransferCommand::CleanUp => json!(replica.clean_up_split(hooks.as_ref()).await?),
+        })
+    }
+}

@@ -1,0 +1,21 @@
+-- Rejects schema changes, which logical replication would not copy. It permits temporary objects, and the statements of
+-- triggers: a trigger that creates partitions repeats them on the subscriber if it is enabled with ALWAYS.
+CREATE OR REPLACE FUNCTION dujiang.reject_ddl() RETURNS event_trigger LANGUAGE plpgsql SET search_path = pg_catalog, pg_temp AS $$
+DECLARE
+    is_permanent boolean;
+BEGIN
+    IF pg_trigger_depth() > 0 OR session_user IN ('dujiang', 'dujiang_maintenance') THEN
+        RETURN;
+    ELSIF TG_EVENT = 'sql_drop' THEN
+        is_permanent := EXISTS (SELECT FROM pg_event_trigger_dropped_objects() WHERE original AND NOT is_temporary);
+    ELSE
+        is_permanent := EXISTS (SELECT FROM pg_event_trigger_ddl_commands() WHERE schema_name IS DISTINCT FROM 'pg_temp');
+    END IF;
+    IF is_permanent THEN
+        RAISE EXCEPTION '% is rejected while the unit replicates with another', TG_TAG
+            USING ERRCODE = 'object_not_in_prerequisite_state', HINT = 'Wait for the split, or finalize the upgrade.';
+    END IF;
+END
+$$;
+CREATE EVENT TRIGGER dujiang_reject_ddl ON ddl_command_end EXECUTE FUNCTION dujiang.reject_ddl();
+CREATE EVENT TRIGGER dujiang_reject_drop ON sql_drop EXECUTE FUNCTION dujiang.reject_ddl();

@@ -1,0 +1,138 @@
+//! Reads the application's schema, and applies its migrations.
+
+use std::time::Duration;
+
+use dujiang_api::migration::Migration;
+use dujiang_database::schema::{SchemaObjects, SchemaState, checksum};
+use tokio::time::sleep;
+use tokio_postgres::error::SqlState;
+
+use crate::error::PostgresError;
+use crate::replica::Replica;
+use crate::sql::{Session, field, identifier, literal};
+
+/// A migration may rewrite a table.
+const MIGRATION_TIMEOUT: Duration = Duration::from_secs(6 * 3600);
+const CATALOG_TIMEOUT: Duration = Duration::from_secs(15);
+const LOCK_ATTEMPTS: u32 = 5;
+/// Lets the sessions that queued behind an attempt proceed.
+const LOCK_RETRY: Duration = Duration::from_secs(1);
+
+/// The table in which the SDK also records migrations. It checks the same checksums, under the same advisory lock.
+const MIGRATIONS_TABLE: &str = "SELECT pg_advisory_xact_lock(1684826985, 1);
+    CREATE TABLE IF NOT EXISTS public.dujiang_migrations (component text NOT NULL, version integer NOT NULL,
+        checksum bytea NOT NULL, applied_at timestamptz NOT NULL DEFAULT now(), PRIMARY KEY (component, version))";
+
+/// SQL condition: the row of `pg_namespace` is one of the application's schemas.
+pub(crate) const IS_APPLICATION_SCHEMA: &str =
+    "nspname !~ '^(pg_|information_schema$|dujiang$|dujiang_altered_)'";
+
+/// The application's objects. A definition omits whatever PostgreSQL versions print differently, such as expressions.
+pub(crate) async fn objects(
+    session: &Session,
+    with_partitions: bool,
+) -> Result<SchemaObjects, PostgresError> {
+    let sql = format!(
+        "WITH schemas AS (SELECT oid FROM pg_namespace WHERE {IS_APPLICATION_SCHEMA}),
+        own AS (SELECT oid, oid::regclass AS name, relkind, relispartition FROM pg_class
+            WHERE relnamespace IN (TABLE schemas) AND relkind NOT IN ('i', 'I')),
+        tables AS (SELECT * FROM own WHERE NOT relispartition)
+        SELECT 'relation ' || name, relkind::text FROM own WHERE {with_partitions} OR NOT relispartition
+        UNION ALL SELECT concat('column ', name, '.', attname), concat_ws(' ', format_type(atttypid, atttypmod), attnotnull, atthasdef)
+            FROM tables JOIN pg_attribute ON attrelid = tables.oid AND attnum > 0 AND NOT attisdropped
+        UNION ALL SELECT 'index ' || indexrelid::regclass, concat_ws(' ', name, indisunique, indnatts)
+            FROM tables JOIN pg_index ON indrelid = tables.oid AND indisvalid
+        UNION ALL SELECT concat('constraint ', conname, ' on ', name), contype::text
+            FROM tables JOIN pg_constraint ON conrelid = tables.oid AND contype <> 'n' AND conparentid = 0
+        UNION ALL SELECT concat('trigger ', tgname, ' on ', name), concat_ws(' ', tgfoid::regproc, tgtype, tgenabled)
+            FROM tables JOIN pg_trigger ON tgrelid = tables.oid AND NOT tgisinternal
+        UNION ALL SELECT 'function ' || oid::regprocedure, encode(sha256(textsend(prosrc)), 'hex') FROM pg_proc AS p
+            WHERE pronamespace IN (TABLE schemas)
+            AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_proc'::regclass AND objid = p.oid AND deptype = 'e')"
+    );
+    let rows = session.rows_within(CATALOG_TIMEOUT, "read the schema", &sql).await?;
+    Ok(rows.iter().filter_map(|row| Some((field(row, 0)?, field(row, 1)?))).collect())
+}
+
+impl Replica {
+    /// SQL that makes a maintenance session act as the application does, until the transaction ends.
+    pub(crate) fn as_application_sql(&self) -> String {
+        format!(
+            "SET LOCAL ROLE {}; SET LOCAL search_path = public",
+            identifier(self.settings.application.as_str())
+        )
+    }
+
+    /// The applied migrations and the objects of the application.
+    pub async fn schema_state(&self) -> Result<SchemaState, PostgresError> {
+        let session = self.maintenance_session().await?;
+        let mut state = SchemaState { objects: objects(&session, false).await?, ..SchemaState::default() };
+        if state.objects.contains_key("relation public.dujiang_migrations") {
+            let rows = session.rows("list the applied migrations", &self.applied_sql()).await?;
+            state.applied = rows.iter().filter_map(|row| Some((field(row, 0)?, field(row, 1)?))).collect();
+        }
+        Ok(state)
+    }
+
+    fn applied_sql(&self) -> String {
+        let component = literal(self.settings.application.as_str());
+        format!(
+            "SELECT version, encode(checksum, 'hex') FROM public.dujiang_migrations WHERE component = {component}"
+        )
+    }
+
+    /// Applies a migration in one replicated transaction, unless its version is recorded.
+    ///
+    /// # Errors
+    /// If a statement fails, or five attempts each wait longer than `lock_timeout_ms` for a lock. Nothing is changed then.
+    pub async fn migrate(&self, migration: &Migration, lock_timeout_ms: u32) -> Result<(), PostgresError> {
+        for _ in 0..LOCK_ATTEMPTS {
+            match self.try_migrate(migration, lock_timeout_ms).await {
+                Err(error) if error.sqlstate() == Some(&SqlState::LOCK_NOT_AVAILABLE) => {
+                    sleep(LOCK_RETRY).await;
+                }
+                result => return result,
+            }
+        }
+        Err(PostgresError::State(format!(
+            "migration {} waited {lock_timeout_ms} ms for a lock {LOCK_ATTEMPTS} times; `dujiang db sessions {}` shows what holds it",
+            migration.version, self.settings.unit
+        )))
+    }
+
+    async fn try_migrate(&self, migration: &Migration, lock_timeout_ms: u32) -> Result<(), PostgresError> {
+        let (session, version) = (self.maintenance_session().await?, migration.version);
+        let begin = format!(
+            "BEGIN; {}; SET LOCAL lock_timeout = {lock_timeout_ms}; {MIGRATIONS_TABLE}",
+            self.as_application_sql()
+        );
+        session.rows_within(MIGRATION_TIMEOUT, "begin the migration", &begin).await?;
+        if session
+            .exists("find the migration", &format!("{} AND version = {version}", self.applied_sql()))
+            .await?
+        {
+            // The earlier commit may not have been replicated.
+            return session
+                .commit_replicated(
+                    "confirm the migration",
+                    "SELECT pg_logical_emit_message(true, 'dujiang', '')",
+                )
+                .await;
+        }
+        // A DO block rejects transaction control, which would apply the migration in part.
+        let block = literal(&format!("BEGIN EXECUTE {}; END", literal(&migration.sql)));
+        session
+            .rows_within(
+                MIGRATION_TIMEOUT,
+                "apply the migration",
+                &format!("DO {block}; SET CONSTRAINTS ALL IMMEDIATE"),
+            )
+            .await?;
+        let record = format!(
+            "INSERT INTO public.dujiang_migrations (component, version, checksum) VALUES ({}, {version}, decode('{}', 'hex'))",
+            literal(self.settings.application.as_str()),
+            checksum(migration)
+        );
+        session.commit_replicated("commit the migration", &record).await
+    }
+}

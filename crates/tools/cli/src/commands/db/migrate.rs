@@ -1,0 +1,116 @@
+//! `dujiang db migrate` and `dujiang db drift`: applies schema migrations to a fleet, and compares its schemas.
+
+use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
+
+use dujiang_api::migration::{Migration, MigrationSetSpec};
+use dujiang_api::validation::join;
+use dujiang_api::{AppId, UnitId};
+use dujiang_database::operation::{FleetJob, MigrationPlan};
+use dujiang_database::schema::SchemaDrift;
+use dujiang_devcluster::Failure;
+
+use super::list::{get, or_dash};
+use super::selection::Selection;
+use crate::context::Context;
+use crate::edit::edit;
+use crate::output::{self, Format};
+use crate::table::{Cell, Table, Tone};
+
+/// Apply an application's pending schema migrations
+///
+/// Each runs in one transaction. All selected units are checked first: a migration that was edited after a unit applied it
+/// stops the run before any change.
+#[derive(Debug, clap::Args)]
+#[command(
+    after_help = "Example:\n  dujiang db migrate --all --application bank --dir apps/bank/server/migrations"
+)]
+pub(super) struct MigrateArgs {
+    /// The application
+    #[arg(long, value_name = "NAME")]
+    application: AppId,
+    /// Upload these files, named like `001_tables.sql`, as the application's `MigrationSet` [default: use the stored one]
+    #[arg(long, conflicts_with = "dry_run")]
+    dir: Option<PathBuf>,
+    /// How long each of five attempts may wait for a lock; requests queue behind it meanwhile
+    #[arg(long, value_name = "MS", default_value_t = 500)]
+    lock_timeout_ms: u32,
+    #[command(flatten)]
+    selection: Selection,
+}
+
+/// Show each unit's pending and edited migrations, and the objects in which it differs from the others
+///
+/// Exits with 1 if there are any.
+#[derive(Debug, clap::Args)]
+#[command(after_help = "Example:\n  dujiang db drift bank")]
+pub(super) struct DriftArgs {
+    /// The application
+    application: AppId,
+    /// Output format
+    #[arg(short, long, value_enum, default_value_t)]
+    output: Format,
+}
+
+fn read_migrations(dir: &Path) -> Result<Vec<Migration>, Failure> {
+    let mut migrations = Vec::new();
+    for entry in dir.read_dir().map_err(Failure::file("list", dir))? {
+        let path = entry.map_err(Failure::file("list", dir))?.path();
+        if path.extension().is_none_or(|extension| extension != "sql") {
+            continue;
+        }
+        let name = path.file_stem().unwrap_or_default().to_string_lossy();
+        let version = name.split(['_', '-']).next().and_then(|number| number.parse().ok());
+        let unnumbered = || {
+            Failure::rejected(format!("{} has no version", path.display()))
+                .hint("name it like 001_tables.sql")
+        };
+        let sql = std::fs::read_to_string(&path).map_err(Failure::file("read", &path))?;
+        migrations.push(Migration { version: version.ok_or_else(unnumbered)?, sql });
+    }
+    if migrations.is_empty() {
+        return Err(Failure::rejected(format!("{} contains no .sql file", dir.display())));
+    }
+    migrations.sort_by_key(|migration| migration.version);
+    Ok(migrations)
+}
+
+pub(super) fn migrate(args: &MigrateArgs, context: &Context) -> Result<(), Failure> {
+    let (client, application) = (context.client()?, args.application.clone());
+    if let Some(dir) = &args.dir {
+        let spec = MigrationSetSpec { migrations: read_migrations(dir)? };
+        context.block_on(edit::<MigrationSetSpec>(&client, application.as_str(), |_| Ok(spec.clone())))?;
+    }
+    let revision =
+        context.call(client.resources::<MigrationSetSpec>().get(application.as_str()))?.metadata.revision;
+    let plan = MigrationPlan { application, revision, lock_timeout_ms: args.lock_timeout_ms };
+    args.selection.start(FleetJob::Migrate(plan), context)
+}
+
+pub(super) fn drift(args: &DriftArgs, context: &Context) -> Result<(), Failure> {
+    let all: BTreeMap<UnitId, SchemaDrift> =
+        get(&format!("/v1/applications/{}/schema", args.application), context)?;
+    if args.output == Format::Json {
+        output::json(&all)?;
+    } else {
+        let mut table = Table::new(&["UNIT", "VERSION", "PENDING", "EDITED", "OBJECTS"]);
+        for (unit, it) in &all {
+            let objects = match (&it.error, it.differences.len()) {
+                (Some(_), _) => Cell::new("unknown", Tone::Warning),
+                (None, 0) => "same".into(),
+                (None, count) => Cell::new(format!("{count} differ"), Tone::Bad),
+            };
+            let [version, pending, edited] =
+                [join(it.version), join(&it.pending), join(&it.edited)].map(or_dash);
+            table.row([unit.as_str().into(), version, pending, edited, objects]);
+        }
+        table.print()?;
+        for (unit, it) in &all {
+            it.differences
+                .iter()
+                .chain(&it.error)
+                .try_for_each(|line| output::line(format_args!("{unit}: {line}")))?;
+        }
+    }
+    if all.values().all(SchemaDrift::is_clean) { Ok(()) } else { Err(Failure::silent(1)) }
+}

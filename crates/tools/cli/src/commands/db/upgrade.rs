@@ -1,0 +1,66 @@
+//! `dujiang db upgrade`: minor and major upgrades, and the rollback and finalization of a major one.
+
+use dujiang_api::UnitId;
+use dujiang_api::operation::OperationSpec;
+use dujiang_database::operation::{FleetJob, UpgradeDatabase};
+use dujiang_devcluster::Failure;
+
+use super::list;
+use super::selection::Selection;
+use crate::context::Context;
+use crate::operations;
+
+/// Switch to another release of PostgreSQL without a failed request
+///
+/// A minor upgrade restarts the standbys, and moves the unit. A major upgrade copies the unit into a new one, compares
+/// them and hands over the slots. The old unit then follows the new one until the upgrade is finalized.
+#[derive(Debug, clap::Args)]
+#[command(
+    args_conflicts_with_subcommands = true,
+    subcommand_negates_reqs = true,
+    after_help = "Examples:
+  dujiang db upgrade -l tier=silver --to 18.6
+  dujiang db upgrade rollback unit-1
+  dujiang db upgrade finalize --all"
+)]
+pub(super) struct Args {
+    #[command(subcommand)]
+    command: Option<Command>,
+    /// The release, which must be installed on the hosts
+    #[arg(long, value_name = "VERSION", required = true)]
+    to: Option<String>,
+    /// The name of the unit that a major upgrade creates [default: UNIT-pgMAJOR]
+    #[arg(long, value_name = "NAME", requires = "unit")]
+    into: Option<UnitId>,
+    #[command(flatten)]
+    selection: Selection,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Return to the old unit of a major upgrade, without losing a commit
+    #[command(after_help = "Example:\n  dujiang db upgrade rollback unit-1")]
+    Rollback(Selection),
+    /// End a major upgrade or its rollback: delete the unit without slots, and allow schema changes again
+    #[command(after_help = "Example:\n  dujiang db upgrade finalize unit-1")]
+    Finalize(Selection),
+}
+
+pub(super) fn run(args: &Args, context: &Context) -> Result<(), Failure> {
+    let (selection, version) = (&args.selection, args.to.clone().unwrap_or_default());
+    let unit = match (&args.command, &selection.unit) {
+        (Some(Command::Rollback(selection)), _) => return selection.start(FleetJob::RollBack, context),
+        (Some(Command::Finalize(selection)), _) => return selection.start(FleetJob::Finalize, context),
+        (None, None) => return selection.start(FleetJob::Upgrade(version), context),
+        (None, Some(unit)) => unit,
+    };
+    let view = list::view(unit, context)?;
+    let running = view.replicas.values().find_map(|report| report.version.as_deref()).unwrap_or(&version);
+    let spec = match FleetJob::upgrade(running, &version) {
+        FleetJob::Upgrade(version) => {
+            OperationSpec::new(&UpgradeDatabase { database: unit.clone(), version, into: args.into.clone() })
+        }
+        minor => minor.for_unit(unit),
+    };
+    operations::start(&spec, &selection.options, context)
+}
