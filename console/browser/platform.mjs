@@ -151,7 +151,7 @@ const steps = {
   async 'shows a database and an application'() {
     await navigate('Databases');
     await page.getByText('9 of 9 healthy').waitFor();
-    await page.getByRole('region', { name: 'Fleet' }).getByRole('row', { name: /^unit-2 \d+\./ }).waitFor();
+    await page.getByRole('region', { name: 'Fleet' }).getByRole('row', { name: /^unit-2 5461-10922 \d+\./ }).waitFor();
     await checkPage('databases');
     await page
       .getByRole('row', { name: /unit-2 in chengdu-2/ })

@@ -9,14 +9,14 @@ const report = (version: string, pending_restart: string[] = []): DatabaseReport
 
 test('summarizes a database halfway through an upgrade', () => {
   const replicas = { a: { ...report('18.4', ['version']), backups: status }, b: report('18.6') };
-  expect(summarizeDatabase({ application: 'shop', home: 'a', replicas }, undefined)).toMatchObject({
+  expect(summarizeDatabase({ application: 'shop', home: 'a', slots: [], replicas }, undefined)).toMatchObject({
     versions: ['18.4', '18.6'],
     pendingRestart: ['version'],
     backedUpAt: at(60),
     verifiedAt: at(70),
     restorableUntil: at(90),
   });
-  expect(summarizeDatabase({ application: 'shop', home: 'c', replicas }, undefined).isKnown).toBe(false);
+  expect(summarizeDatabase({ application: 'shop', home: 'c', slots: [], replicas }, undefined).isKnown).toBe(false);
 });
 
 test('lays out windows and backups up to the present', () => {
