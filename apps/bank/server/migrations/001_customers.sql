@@ -29,6 +29,7 @@ CREATE TABLE identities (
     identity text COLLATE "C" PRIMARY KEY,
     customer text COLLATE "C" NOT NULL REFERENCES customers
 );
+CREATE INDEX identities_by_customer ON identities (customer);
 CREATE TABLE identity_documents (
     customer text COLLATE "C" NOT NULL REFERENCES customers,
     document integer NOT NULL CHECK (document > 0),

@@ -113,6 +113,9 @@ END
 $$;
 CREATE TRIGGER open_business_day BEFORE INSERT OR UPDATE OF day ON business_day
     FOR EACH ROW EXECUTE FUNCTION open_business_day();
+-- A subscriber creates each day's partition itself, because schema changes are not replicated.
+ALTER FUNCTION open_business_day SET search_path = public;
+ALTER TABLE business_day ENABLE ALWAYS TRIGGER open_business_day;
 
 -- Returns the open day and holds it open until the transaction ends.
 CREATE FUNCTION booking_day() RETURNS date LANGUAGE plpgsql AS $$
@@ -246,7 +249,7 @@ CREATE TRIGGER entries_apply AFTER INSERT ON entries
     REFERENCING NEW TABLE AS added FOR EACH STATEMENT EXECUTE FUNCTION apply_entries();
 
 -- Lets the agent estimate transactions at risk as max(entry) / 2; most postings have two entries.
-CREATE TABLE dujiang_transaction_counter (relation name NOT NULL, column_name name NOT NULL, increment bigint NOT NULL);
+CREATE TABLE dujiang_transaction_counter (relation name PRIMARY KEY, column_name name NOT NULL, increment bigint NOT NULL);
 INSERT INTO dujiang_transaction_counter VALUES ('entries', 'entry', 2);
 -- The columns that the platform extracts from diverged WAL for loss reports.
 INSERT INTO dujiang_loss_columns (relation, column_name)

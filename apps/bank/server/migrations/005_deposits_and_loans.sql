@@ -125,6 +125,7 @@ CREATE TABLE receivables (
     amount_minor bigint NOT NULL CHECK (amount_minor > 0),
     open_minor bigint NOT NULL CHECK (open_minor BETWEEN 0 AND amount_minor)
 ) WITH (fillfactor = 85);
+CREATE INDEX receivables_by_account ON receivables (account);
 CREATE INDEX receivables_open ON receivables (account, since, posting) WHERE open_minor > 0;
 CREATE TRIGGER receivables_only_decrease BEFORE UPDATE ON receivables
     FOR EACH ROW WHEN (OLD.open_minor <= NEW.open_minor

@@ -1,13 +1,8 @@
--- Logical replication, and the hooks with which the platform splits a unit.
+-- The hooks with which the platform splits a unit.
 --
 -- Both units of a split start with all data. Each deletes the customers and accounts of the other's slots. No entry is
 -- changed: the old unit keeps all of them in its general ledger, and the new one keeps those of its accounts for statements
 -- and reversals, outside its general ledger. The units then share a journal ID, and are audited together.
-
-ALTER TABLE dujiang_transaction_counter ADD PRIMARY KEY (relation);
--- A subscriber creates each day's partition itself, because schema changes are not replicated.
-ALTER FUNCTION open_business_day SET search_path = public;
-ALTER TABLE business_day ENABLE ALWAYS TRIGGER open_business_day;
 
 CREATE TABLE splits (
     split integer GENERATED ALWAYS AS IDENTITY PRIMARY KEY,
@@ -97,9 +92,6 @@ BEGIN
     END LOOP;
 END
 $$;
--- The foreign keys of the deleted rows.
-CREATE INDEX identities_by_customer ON identities (customer);
-CREATE INDEX receivables_by_account ON receivables (account);
 
 -- Deletes one batch, and returns whether more remain. Background jobs wait until none does.
 CREATE FUNCTION clean_up_split() RETURNS boolean LANGUAGE plpgsql SET jit = off AS $$

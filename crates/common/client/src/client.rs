@@ -24,6 +24,7 @@ pub struct Client {
     pub(crate) failures: Arc<[Arc<Notify>]>,
     /// Index of the endpoint to try first.
     pub(crate) current: Arc<AtomicUsize>,
+    pub(crate) on_warning: fn(&str),
 }
 
 impl Client {
@@ -53,7 +54,14 @@ impl Client {
             endpoints: endpoints.iter().map(|url| url.trim_end_matches('/').to_owned()).collect(),
             failures: endpoints.iter().map(|_| Arc::default()).collect(),
             current: Arc::default(),
+            on_warning: |_| (),
         }
+    }
+
+    /// Passes the text of each `Warning` header to `handler`.
+    #[must_use]
+    pub fn on_warning(self, handler: fn(&str)) -> Self {
+        Self { on_warning: handler, ..self }
     }
 
     fn build(endpoints: &[String], http: ClientBuilder) -> Result<Self, Error> {
@@ -80,6 +88,7 @@ impl Client {
             endpoints: self.endpoints[index..=index].into(),
             failures: self.failures[index..=index].into(),
             current: Arc::default(),
+            on_warning: self.on_warning,
         };
         (0..self.endpoints.len()).map(single).collect()
     }

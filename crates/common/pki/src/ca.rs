@@ -22,6 +22,7 @@ use crate::engine::EngineIdentity;
 use crate::error::Error;
 use crate::issuer::TokenIssuer;
 use crate::revocation;
+use crate::release_key::ReleaseKey;
 use crate::spiffe::{Role, SpiffeId, application_dns_name};
 
 /// Default certificate lifetime. Renewal at the halfway point tolerates a control plane outage of 12 hours.
@@ -68,8 +69,8 @@ impl CaDirectory {
                 write_secret(&path, &format!("{}{}", generated.certificate, generated.key))?;
             }
         }
-        if !self.token_key_file().exists() {
-            write_secret(&self.token_key_file(), &KeyPair::generate()?.serialize_pem())?;
+        for path in [self.token_key_file(), self.release_key_file()].iter().filter(|path| !path.exists()) {
+            write_secret(path, &KeyPair::generate()?.serialize_pem())?;
         }
         if !self.engine_file().exists() {
             write_secret(&self.engine_file(), &EngineIdentity::generate()?.pem)?;
@@ -97,6 +98,16 @@ impl CaDirectory {
     pub fn engine_identity(&self) -> Result<EngineIdentity, Error> {
         let path = self.engine_file();
         Ok(EngineIdentity { pem: fs::read_to_string(&path).map_err(Error::file("read", &path))? })
+    }
+
+    /// The key that signs releases.
+    pub fn release_key(&self) -> Result<ReleaseKey, Error> {
+        let path = self.release_key_file();
+        Ok(ReleaseKey(KeyPair::from_pem(&fs::read_to_string(&path).map_err(Error::file("read", &path))?)?))
+    }
+
+    fn release_key_file(&self) -> PathBuf {
+        self.0.join("release-key.pem")
     }
 
     fn engine_file(&self) -> PathBuf {

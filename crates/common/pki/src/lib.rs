@@ -21,6 +21,7 @@ mod join_token;
 mod keyring;
 mod listener;
 mod public;
+mod release_key;
 mod reload;
 mod revocation;
 mod spiffe;
@@ -46,6 +47,7 @@ pub use join_token::JoinToken;
 pub use keyring::{Keyring, credential_name};
 pub use listener::TlsListener;
 pub use public::{PublicAcceptor, ServerCertificate};
+pub use release_key::ReleaseKey;
 pub use reload::CertificateReloader;
 pub use revocation::revoked_serial_numbers;
 pub use spiffe::{

@@ -4,6 +4,7 @@
 pub mod clock;
 pub mod files;
 pub mod http;
+mod isolation;
 pub mod logging;
 pub mod metrics;
 pub mod ports;
@@ -11,4 +12,5 @@ pub mod proc;
 pub mod process;
 mod sync;
 
+pub use isolation::isolated;
 pub use sync::{lock, shutdown_signal};

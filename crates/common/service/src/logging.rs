@@ -27,12 +27,14 @@ pub fn to_file(file: File) {
     panic::set_hook(Box::new(|panic| tracing::error!(%panic, "panic")));
 }
 
-/// Aborts the process on any panic. A dead task would go unnoticed, whereas a dead process is restarted.
+/// Aborts the process on any panic outside [`crate::isolated`]. A dead task would go unnoticed, whereas a dead process is restarted.
 pub fn abort_on_panic() {
     let report = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
         report(panic);
-        process::abort();
+        if std::thread::current().name() != Some(crate::isolation::THREAD_NAME) {
+            process::abort();
+        }
     }));
 }
 

@@ -9,7 +9,7 @@ use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::unit::{Unit, UnitSpec};
 use dujiang_api::validation::join;
-use dujiang_api::{Code, Document, DynKind, Kind};
+use dujiang_api::{Code, Document, DynKind, Kind, Object};
 use dujiang_store::Txn;
 use dujiang_unit::controller::mark_stale;
 use jiff::Timestamp;
@@ -42,6 +42,12 @@ pub struct AdmissionRequest<'a> {
     pub needs_approval: Option<bool>,
     /// Set when an approved write is admitted again. It is not authorized a second time.
     pub approved: bool,
+    /// Who approved it.
+    pub approver: Option<String>,
+    /// Set for the write of a controller or workflow, which is also `approved`.
+    pub by_controller: bool,
+    /// Messages for the caller, sent in `Warning` headers.
+    pub warnings: Vec<String>,
     /// The body of a `PUT`, from which the first step builds `new`.
     input: Option<&'a Value>,
 }
@@ -64,7 +70,7 @@ impl<'a> AdmissionRequest<'a> {
 
     fn empty(caller: &'a Caller, kind: &'a DynKind, name: &'a str) -> Self {
         let (old, new, txn) = (None, None, Txn::new());
-        Self { caller, kind, name, old, new, txn, needs_approval: None, approved: false, input: None }
+        Self { caller, kind, name, old, new, txn, needs_approval: None, approved: false, approver: None, by_controller: false, warnings: Vec::new(), input: None }
     }
 
     /// Identifies the version of the stored spec, which unlike the revision ignores status updates.
@@ -125,14 +131,27 @@ pub async fn admit_created(app: &App, caller: &Caller, document: Document) -> Ap
 
 /// Admits and stores a resource on behalf of a controller, which holds the write lock.
 pub async fn create(app: &App, plural: &str, name: &str, input: &Value) -> ApiResult<()> {
-    let caller = Caller::requester("controller");
-    let mut request = AdmissionRequest::load(app, &caller, app.kind(plural)?, name, Some(input)).await?;
-    if request.old.is_some() {
+    if app.entry(plural, name).await?.is_some() {
         return Err(ApiError::new(Code::AlreadyExists, format!("{plural}/{name} exists")));
     }
-    request.approved = true;
+    app.commit(prepare(app, plural, name, input).await?).await.map(drop)
+}
+
+/// A resource that the server creates without admission.
+pub fn new_object<K: Kind>(name: &str, spec: K) -> Object<K> {
+    let (now, status) = (Timestamp::now(), spec.initial_status(Timestamp::now()));
+    let mut object = Object::new(name, spec, status);
+    (object.metadata.uid, object.metadata.created_at) = (Uuid::new_v4().to_string(), Some(now));
+    object
+}
+
+/// Admits a controller's creation or update, and returns its transaction.
+pub async fn prepare(app: &App, plural: &str, name: &str, input: &Value) -> ApiResult<Txn> {
+    let caller = Caller::requester("controller");
+    let mut request = AdmissionRequest::load(app, &caller, app.kind(plural)?, name, Some(input)).await?;
+    (request.approved, request.by_controller) = (true, true);
     admit(app, &mut request).await?;
-    app.commit(request.into_txn()?.1).await.map(drop)
+    Ok(request.into_txn()?.1)
 }
 
 /// Decodes the input and fills in defaults, metadata and the initial status.

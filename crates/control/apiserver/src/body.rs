@@ -58,7 +58,7 @@ impl<S: Send + Sync> FromRequest<S> for RawJson {
 }
 
 /// Reads a complete body within the size and time limits.
-pub(crate) async fn read(body: Body) -> ApiResult<Bytes> {
+pub async fn read(body: Body) -> ApiResult<Bytes> {
     match tokio::time::timeout(BODY_TIME_MAX, Limited::new(body, BODY_BYTES_MAX).collect()).await {
         Ok(Ok(body)) => Ok(body.to_bytes()),
         Ok(Err(error)) if error.is::<LengthLimitError>() => {

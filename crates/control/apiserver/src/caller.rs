@@ -34,8 +34,11 @@ pub struct Caller {
 }
 
 impl Caller {
-    /// Identifies the caller. Returns `None` for logins and health probes without a certificate.
+    /// Identifies the caller. Returns `None` for webhooks, and for logins and health probes without a certificate.
     pub(crate) async fn authenticate(app: &App, parts: &Parts, action: Action) -> ApiResult<Option<Self>> {
+        if action == Action::WebhooksReceive {
+            return Ok(None);
+        }
         let no_session = || ApiError::new(Code::SessionRequired, "sign in with POST /v1/session");
         let from = parts.extensions.get::<ClientAddr>().ok_or_else(no_session)?.0;
         let token = sessions::token_of(&parts.headers);

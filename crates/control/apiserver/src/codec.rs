@@ -28,7 +28,7 @@ pub fn decode<T: DeserializeOwned>(entry: &Entry) -> Result<Stored<T>> {
 }
 
 /// Decodes a resource of any kind.
-pub(crate) fn document(entry: &Entry) -> Result<Document> {
+pub fn document(entry: &Entry) -> Result<Document> {
     Ok(decode::<Document>(entry)?.value.with_revision(entry.revision))
 }
 

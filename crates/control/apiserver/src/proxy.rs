@@ -1,6 +1,6 @@
 //! Reverse proxy to other platform services: the leader, telemetry collectors and agents.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 use std::time::Duration;
 
 use axum::body::Body;
@@ -27,6 +27,7 @@ const LEADER_HEADERS: &[&str] = &[
     "if-none-match",
     "idempotency-key",
     "x-csrf-token",
+    "x-hub-signature-256",
 ];
 const COLLECTOR_HEADERS: &[&str] = &["content-type", "accept-encoding"];
 const RESPONSE_HEADERS: &[&str] =
@@ -43,6 +44,14 @@ fn leader_url(app: &App) -> Option<String> {
 pub(crate) fn redirect(app: &App) -> ApiError {
     let hint = |url| ApiError::retry_after(1, Code::NotLeader, format!("{LEADER_HINT}{url}"));
     leader_url(app).map_or_else(not_leader, hint)
+}
+
+/// Forwards a request that its handler authenticates, unless it was already forwarded.
+pub async fn anonymously_to_leader(app: &App, request: Request) -> ApiResult<Response> {
+    if request.headers().contains_key(FROM) {
+        return Err(not_leader());
+    }
+    to_leader(app, Ipv4Addr::UNSPECIFIED.into(), request).await
 }
 
 /// Forwards a request to the leader, which authenticates the session again.
@@ -94,6 +103,16 @@ pub async fn to_collector(app: &App, request: Request) -> ApiResult<Response> {
         Code::MetricsUnavailable,
         "no telemetry collector is reachable; see `dujiang logs telemetry`",
     ))
+}
+
+/// Evaluates a PromQL expression. Returns the values of its series; `None` if no collector has responded with any.
+pub async fn query(app: &App, promql: &str) -> Option<Vec<f64>> {
+    let url = reqwest::Url::parse_with_params("http://collector/api/v1/query", [("query", promql)]).ok()?;
+    let request = Request::get(format!("{}?{}", url.path(), url.query()?)).body(Body::empty()).ok()?;
+    let body = body::read(to_collector(app, request).await.ok()?.into_body()).await.ok()?;
+    let response: serde_json::Value = serde_json::from_slice(&body).ok()?;
+    let series = response.pointer("/data/result")?.as_array().filter(|series| !series.is_empty())?;
+    series.iter().map(|it| it.pointer("/value/1")?.as_str()?.parse().ok()).collect()
 }
 
 /// Sends a request to a host's agent. Any failure, including an error status, is returned as its cause.

@@ -289,7 +289,7 @@ impl ServerState {
     }
 
     /// All hosts, starting with the reporting ones in this server's data center.
-    pub(crate) fn hosts_nearest_first(&self) -> Vec<Host> {
+    pub fn hosts_nearest_first(&self) -> Vec<Host> {
         let mut all = Vec::from_iter(self.cache().hosts.clone());
         all.sort_by_key(|(name, host)| {
             (!self.is_reporting(name), Some(&host.spec.dc) != self.trust.identity.name().dc())

@@ -1,5 +1,7 @@
 //! The admission step for applications, their settings, APIs and subscriptions.
 
+use std::collections::BTreeMap;
+
 use async_trait::async_trait;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
@@ -20,7 +22,8 @@ pub(crate) struct ApplicationAdmission;
 impl AdmissionStep for ApplicationAdmission {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
         let (caller, old) = (request.caller, request.old.as_ref());
-        let Some(new) = &mut request.new else { return Ok(()) };
+        // The rollout that the change belongs to has checked its privileges, and has been approved.
+        let Some(new) = request.new.as_mut().filter(|_| !request.by_controller) else { return Ok(()) };
         let needs_approval = match &*new.kind {
             ApplicationSpec::KIND if !caller.has_certificate() => {
                 let (new, old) =
@@ -72,11 +75,12 @@ fn typed<K: Kind>(document: &Document) -> ApiResult<Object<K>> {
 }
 
 /// The part of the inventory that determines each application's zone.
-pub(crate) async fn zones(app: &App) -> ApiResult<Inventory> {
+pub async fn zones(app: &App) -> ApiResult<Inventory> {
     Ok(Inventory::of(&app.documents(&[ApplicationSpec::PLURAL, EnvironmentSpec::PLURAL], None).await?))
 }
 
-pub(crate) fn application_key(app: &App, name: &str) -> ApiResult<ApplicationKey> {
+/// The key of the application with this name.
+pub fn application_key(app: &App, name: &str) -> ApiResult<ApplicationKey> {
     let keyring = Keyring::new(app.trust.secret.0.as_bytes());
     AppId::new(name)
         .ok()
@@ -85,14 +89,13 @@ pub(crate) fn application_key(app: &App, name: &str) -> ApiResult<ApplicationKey
 }
 
 /// Rejects the changes with which a user could run code as the platform, or take another application's requests.
-fn check_privileges(
+pub fn check_privileges(
     new: &ApplicationSpec,
     old: Option<&ApplicationSpec>,
     has_own_user: bool,
 ) -> ApiResult<()> {
-    let runs_as_platform = new.sdk || new.image.is_none() && !has_own_user;
     let keeps_routes = |old: &ApplicationSpec| old.shares_default_host() && old.routes == new.routes;
-    let change = if runs_as_platform && old.is_none_or(|old| old.template() != new.template()) {
+    let change = if (new.sdk || new.image.is_none() && !has_own_user) && old.is_none_or(|old| old.template() != new.template()) {
         "a program that runs as the platform's user"
     } else if new.shares_default_host() && !old.is_some_and(keeps_routes) {
         "routes that are not bound to a hostname"
@@ -106,7 +109,12 @@ fn check_privileges(
 
 fn encrypt(app: &App, mut secret: Object<SecretSpec>) -> ApiResult<Object<SecretSpec>> {
     let key = application_key(app, secret.name())?;
-    for (name, value) in &mut secret.spec.secrets {
+    encrypt_values(&key, &mut secret.spec.secrets).map(|()| secret)
+}
+
+/// Encrypts the values that are in plain text, and checks that the others belong to the key.
+pub fn encrypt_values(key: &ApplicationKey, secrets: &mut BTreeMap<String, String>) -> ApiResult<()> {
+    for (name, value) in secrets {
         if !value.starts_with(ENCRYPTED_PREFIX) {
             *value = key.encrypt(name, value).map_err(ApiError::internal)?;
         } else if key.decrypt(name, value).is_none() {
@@ -115,7 +123,7 @@ fn encrypt(app: &App, mut secret: Object<SecretSpec>) -> ApiResult<Object<Secret
             )));
         }
     }
-    Ok(secret)
+    Ok(())
 }
 
 #[cfg(test)]

@@ -4,15 +4,12 @@ use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::time::{Duration, Instant};
 
-use axum::body::{Body, to_bytes};
-use axum::extract::Request;
 use dujiang_api::platform::{Application, ApplicationSpec};
 use dujiang_api::workload::AutoscaleSpec;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::{App, proxy};
 use dujiang_iaas::{Inventory, admission};
 use jiff::Timestamp;
-use serde_json::Value;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 /// The window of a rate: three scrape intervals.
@@ -81,13 +78,7 @@ async fn load(app: &App, name: &str, spec: AutoscaleSpec) -> Option<f64> {
     });
     let mut highest = None::<f64>;
     for query in queries.collect::<Vec<_>>() {
-        let query: String =
-            url::form_urlencoded::byte_serialize(format!("max({query})").as_bytes()).collect();
-        let request = Request::get(format!("/api/v1/query?query={query}")).body(Body::empty()).ok()?;
-        let body =
-            to_bytes(proxy::to_collector(app, request).await.ok()?.into_body(), 64 << 10).await.ok()?;
-        let response: Value = serde_json::from_slice(&body).ok()?;
-        let value: f64 = response.pointer("/data/result/0/value/1")?.as_str()?.parse().ok()?;
+        let value = *proxy::query(app, &format!("max({query})")).await?.first()?;
         highest = Some(highest.map_or(value, |other| other.max(value)));
     }
     highest

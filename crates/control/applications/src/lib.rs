@@ -6,6 +6,7 @@ mod controller;
 mod handlers;
 mod rollout;
 
+pub use admission::{application_key, check_privileges, encrypt_values, zones};
 use dujiang_apiserver::Extensions;
 
 /// Adds the service to an API server.

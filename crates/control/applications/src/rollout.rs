@@ -1,5 +1,7 @@
 //! The rollout state machine. In one data center at a time it starts the new instances beside the old ones, switches
 //! the routes once all are ready, and stops the old ones once no gateway uses them.
+//!
+//! A canary starts in all data centers at once. It replaces the old instances only when the spec takes on its template.
 
 use std::collections::BTreeMap;
 
@@ -50,10 +52,17 @@ pub(crate) fn advance(
         status.data_centers.entry(dc.clone()).or_insert(initial);
     }
     let previous = status.conditions.pop().filter(|_| status.observed_generation == generation);
-    let rollout = Rollout { application, revision, previous: previous.as_ref(), now };
-    let mut reporting =
-        status.data_centers.iter_mut().filter_map(|(dc, state)| Some((dc, state, hosts.get(dc)?)));
-    let progress = reporting.find_map(|(dc, state, hosts)| rollout.step(dc, state, hosts));
+    let candidate = status.canary.as_ref().map(|canary| canary.revision).filter(|candidate| *candidate != revision);
+    let rollout = Rollout { application, revision: candidate.unwrap_or(revision), previous: previous.as_ref(), now };
+    let mut reporting = status.data_centers.iter_mut().filter_map(|(dc, state)| Some((dc, state, hosts.get(dc)?)));
+    let progress = if let Some(canary) = status.canary.as_mut().filter(|_| candidate.is_some()) {
+        let pending: Vec<_> = reporting.filter_map(|(dc, state, hosts)| rollout.start_canary(dc, state, hosts)).collect();
+        canary.is_ready = pending.is_empty() && !hosts.is_empty();
+        let pending = pending.into_iter().min_by_key(|(state, _)| *state != ConditionStatus::False);
+        pending.or_else(|| Some((ConditionStatus::Unknown, format!("revision {} runs as a canary", canary.revision))))
+    } else {
+        reporting.find_map(|(dc, state, hosts)| rollout.step(dc, state, hosts))
+    };
     let absent = spec.data_centers.iter().find(|dc| !hosts.contains_key(*dc));
     let (state, reason) = progress
         .or_else(|| absent.map(|dc| (ConditionStatus::Unknown, format!("no host in {dc} is reporting"))))
@@ -62,7 +71,7 @@ pub(crate) fn advance(
     status.conditions = vec![Condition { kind: UPDATED.to_owned(), status: state, reason, since }];
     status.observed_generation = generation;
     let sets = || status.data_centers.values().flat_map(|it| it.idle.into_iter().chain([it.serving]));
-    status.revisions.retain(|it| it.number == revision || sets().any(|set| set.revision == it.number));
+    status.revisions.retain(|it| it.number == revision || Some(it.number) == candidate || sets().any(|set| set.revision == it.number));
     status
 }
 
@@ -115,6 +124,15 @@ impl Rollout<'_> {
         Some((ConditionStatus::Unknown, format!("replacing the instances in {dc}")))
     }
 
+    /// Like [`Self::step`], but it leaves the serving set alone.
+    fn start_canary(&self, dc: &DcId, state: &mut DataCenterInstances, hosts: &[HostState]) -> Option<(ConditionStatus, String)> {
+        match state.idle {
+            _ if state.serving.revision == self.revision => self.not_ready(dc, state.serving, hosts),
+            Some(set) if set.revision == self.revision => self.not_ready(dc, set, hosts),
+            _ => self.step(dc, state, hosts),
+        }
+    }
+
     /// Why the set is not ready on all hosts, if it is not.
     fn not_ready(
         &self,
@@ -156,6 +174,7 @@ impl Rollout<'_> {
 #[cfg(test)]
 mod tests {
     use dujiang_api::Kind as _;
+    use dujiang_api::canary::{Canary, CanaryTraffic};
     use dujiang_api::platform::ApplicationSpec;
     use serde_json::json;
 
@@ -166,6 +185,7 @@ mod tests {
         application: Application,
         down: Option<&'static str>,
         has_current_routes: bool,
+        had_canary: bool,
         now: Timestamp,
     }
 
@@ -175,12 +195,25 @@ mod tests {
             let (spec, now): (ApplicationSpec, _) =
                 (serde_json::from_value(spec).unwrap(), Timestamp::UNIX_EPOCH);
             let application = Application::new("shop", spec.clone(), spec.initial_status(now));
-            Self { application, down: None, has_current_routes: true, now }
+            Self { application, down: None, has_current_routes: true, had_canary: false, now }
         }
 
         fn deploy(&mut self, command: &str) {
             command.clone_into(&mut self.application.spec.command);
             self.application.metadata.generation += 1;
+        }
+
+        fn start_canary(&mut self, command: &str) {
+            let Application { metadata, spec, status, .. } = &mut self.application;
+            metadata.generation += 1;
+            let template = ApplicationSpec { command: command.to_owned(), ..spec.clone() }.template();
+            status.revisions.push(InstanceRevision { number: metadata.generation, template });
+            status.canary = Some(Canary { revision: metadata.generation, is_ready: false, traffic: CanaryTraffic::default() });
+            self.had_canary = true;
+        }
+
+        fn canary_is_ready(&self) -> bool {
+            self.application.status.canary.as_ref().unwrap().is_ready
         }
 
         fn command(&self, set: InstanceSet) -> &str {
@@ -225,10 +258,8 @@ mod tests {
                     states().all(|state| self.command(state.serving).starts_with('v')),
                     "a broken revision serves"
                 );
-                assert!(
-                    states().filter(|state| state.idle.is_some()).count() <= 1,
-                    "two data centers change at once"
-                );
+                let changing = states().filter(|state| state.idle.is_some()).count();
+                assert!(changing <= 1 || self.had_canary, "two data centers change at once");
             }
             let status = &self.application.status;
             (
@@ -267,6 +298,36 @@ mod tests {
         platform.has_current_routes = true;
         assert_eq!(platform.run().0, ["v1", "v1"]);
         assert!(is_complete(&platform.application));
+    }
+
+    #[test]
+    fn canary_serves_only_after_promotion() {
+        let mut platform = Platform::new();
+        platform.start_canary("crash");
+        assert_eq!(platform.run().1.status, ConditionStatus::False);
+        assert!(!platform.canary_is_ready());
+        platform.start_canary("v2");
+        assert_eq!(platform.run().0, ["v1", "v1"]);
+        assert!(platform.canary_is_ready() && !is_complete(&platform.application));
+        let canaries: Vec<_> = platform.application.status.data_centers.values().map(|it| it.idle.unwrap()).collect();
+        platform.deploy("v2");
+        assert_eq!(platform.run().0, ["v2", "v2"]);
+        assert!(platform.application.status.data_centers.values().map(|it| it.serving).eq(canaries), "no instance restarts");
+    }
+
+    #[test]
+    fn replaced_canary_stops_only_after_routes_have_left_it() {
+        let mut platform = Platform::new();
+        platform.start_canary("v2");
+        platform.run();
+        let before = platform.application.status.data_centers.clone();
+        platform.has_current_routes = false;
+        platform.start_canary("v3");
+        platform.run();
+        assert!(platform.application.status.data_centers == before && !platform.canary_is_ready());
+        (platform.application.status.canary, platform.has_current_routes) = (None, true);
+        assert_eq!(platform.run().0, ["v1", "v1"]);
+        assert_eq!(platform.application.status.revisions.len(), 1);
     }
 
     #[test]

@@ -1,10 +1,12 @@
 //! The admission step for catalog, placement, quota and zone approval.
 
+use std::sync::LazyLock;
+
 use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::unit::UnitSpec;
-use dujiang_api::{Kind as _, Scope, tenancy};
+use dujiang_api::{Kind as _, Registry, Scope, tenancy};
 use dujiang_apiserver::admission::{AdmissionRequest, AdmissionStep};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::{App, approval_required, authz};
@@ -13,6 +15,8 @@ use dujiang_iaas::{Inventory, admission};
 use dujiang_store::resources;
 use jiff::Timestamp;
 use uuid::Uuid;
+
+static KINDS: LazyLock<Registry> = LazyLock::new(dujiang_iaas::kinds::registry);
 
 /// Reads the whole inventory from the store.
 pub(crate) async fn inventory(app: &App) -> ApiResult<Inventory> {
@@ -36,7 +40,7 @@ impl AdmissionStep for CloudAdmission {
                 inventory(app).await?
             }
             PoolSpec::PLURAL | ImageSpec::PLURAL | PriceListSpec::PLURAL => inventory(app).await?,
-            _ if request.kind.access.is_tenant_owned() => inventory(app).await?,
+            plural if request.kind.access.is_tenant_owned() && KINDS.get(plural).is_some() => inventory(app).await?,
             _ => return Ok(()),
         };
         let needs_approval = match (request.new.take(), &request.old) {

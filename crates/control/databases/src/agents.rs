@@ -12,6 +12,7 @@ use dujiang_apiserver::proxy;
 use dujiang_apiserver::state::App;
 use dujiang_database::command::{Command, JobRequest, JobState};
 use dujiang_database::report::{DatabaseReport, DatabaseView};
+use dujiang_database::schema::SchemaState;
 use futures_util::{StreamExt as _, stream};
 use serde::de::DeserializeOwned;
 use serde_json::json;
@@ -137,4 +138,16 @@ pub(crate) fn worker(unit: &Unit, view: &DatabaseView) -> ApiResult<DcId> {
     let dc = view.replicas.keys().min_by_key(|dc| (**dc == view.home, region(dc) != region(&view.home)));
     dc.cloned()
         .ok_or_else(|| rejected(format!("no agent of {} is reachable; see `dujiang status`", unit.name())))
+}
+
+/// The schema of each of an application's units, or why it is unknown.
+pub async fn schema_states(app: &App, application: &str) -> BTreeMap<UnitId, Result<SchemaState, String>> {
+    let inspect = async |id: &UnitId, unit: &Unit| {
+        let state = call(app, unit, &unit.status.home, Command::InspectSchema).await;
+        (id.clone(), state.map_err(|error| error.0.detail))
+    };
+    let cache = app.cache();
+    let units = cache.units.iter().filter(|(_, it)| it.spec.application.as_str() == application && !it.spec.slots.is_empty());
+    let requests: Vec<_> = units.map(|(id, unit)| inspect(id, unit)).collect();
+    stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS).collect().await
 }

@@ -10,7 +10,7 @@ use dujiang_api::database_access::{DatabaseCredentials, DatabaseCredentialsReque
 use dujiang_api::migration::MigrationSetSpec;
 use dujiang_api::platform::ApplicationSpec;
 use dujiang_api::protocol::Secret;
-use dujiang_api::unit::{Unit, UnitSpec};
+use dujiang_api::unit::UnitSpec;
 use dujiang_apiserver::body;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
@@ -21,10 +21,9 @@ use dujiang_database::report::{DatabaseSession, DatabaseView};
 use dujiang_database::schema::{SchemaDrift, drift};
 use dujiang_database::series::Series;
 use dujiang_pki::{DBA_DATABASE_ROLE, Keyring, SpiffeId, credential_name};
-use futures_util::{StreamExt as _, stream};
 use utoipa_axum::routes;
 
-use crate::agents::{self, CONCURRENT_REQUESTS};
+use crate::agents;
 use crate::workflows::write_access;
 
 pub(crate) fn routes(routes: &mut Routes) {
@@ -89,17 +88,7 @@ async fn get_schema_drift(
 ) -> ApiResult<Json<BTreeMap<UnitId, SchemaDrift>>> {
     app.require::<ApplicationSpec>(&name).await?;
     let desired = app.resources.get::<MigrationSetSpec>(&name).await?.map(|it| it.spec).unwrap_or_default();
-    let inspect = async |id: &UnitId, unit: &Unit| {
-        let state = agents::call(&app, unit, &unit.status.home, Command::InspectSchema).await;
-        (id.clone(), state.map_err(|error| error.0.detail))
-    };
-    let cache = app.cache();
-    let units = cache
-        .units
-        .iter()
-        .filter(|(_, it)| it.spec.application.as_str() == name && !it.spec.slots.is_empty());
-    let requests: Vec<_> = units.map(|(id, unit)| inspect(id, unit)).collect();
-    let states = stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS).collect().await;
+    let states = agents::schema_states(&app, &name).await;
     Ok(Json(drift(&states, &desired.migrations)))
 }
 

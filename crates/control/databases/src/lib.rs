@@ -3,16 +3,19 @@
 //!
 //! Agents do the work as jobs, which the workflows poll. Scheduled backups and WAL archiving do not depend on this service.
 
+mod admission;
 mod agents;
 mod discard;
 mod handlers;
 mod scheduler;
 mod workflows;
 
+pub use agents::schema_states;
 use dujiang_apiserver::Extensions;
 
 /// Adds the service to an API server.
 pub fn register(extensions: &mut Extensions) {
+    extensions.admission.push(Box::new(admission::AppliedMigrations));
     handlers::routes(&mut extensions.routes);
     workflows::register(&mut extensions.workflows);
     extensions.controller("test restore scheduler", scheduler::run);

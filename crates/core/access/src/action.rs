@@ -81,6 +81,14 @@ actions! {
     DatabasesMaintain = "databases.maintain", Change;
     /// Obtain the credentials of an application in dev/test, to run it locally.
     ApplicationsRun = "applications.run", Start;
+    /// Run a pipeline, or upload a release.
+    ReleasesCreate = "releases.create", Change;
+    /// Promote a release, control its rollout, or roll it back.
+    ReleasesPromote = "releases.promote", Change;
+    /// Promote a release without approval, and despite a freeze window.
+    ReleasesEmergency = "releases.emergency", Change;
+    /// Notify a pipeline of a push. The request's signature authenticates it.
+    WebhooksReceive = "webhooks.receive", None;
     /// Drain traffic from a data center, or restore it.
     DataCentersDrain = "datacenters.drain", Change;
     /// Cordon, uncordon or drain a host.

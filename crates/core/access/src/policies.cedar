@@ -166,6 +166,15 @@ permit (
 )
 when { resource.class == "workload" };
 
+// Outside dev/test, the API server separately requires approval for a promotion.
+@id("delivery")
+permit (
+    principal,
+    action in [Action::"releases.create", Action::"releases.promote"],
+    resource
+)
+when { principal in [Role::"application-team", Role::"operator"] };
+
 // Costs of all tenants.
 @id("billing")
 permit (
@@ -229,6 +238,7 @@ permit (
         Action::"units.allow-failover",
         Action::"units.rebuild",
         Action::"databases.maintain",
+        Action::"releases.emergency",
         Action::"datacenters.drain",
         Action::"hosts.drain",
         Action::"alerts.silence",
@@ -253,6 +263,7 @@ permit (
 forbid (
     principal,
     action in [
+        Action::"webhooks.receive",
         Action::"hosts.join",
         Action::"certificates.issue",
         Action::"agents.report",

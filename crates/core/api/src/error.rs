@@ -119,6 +119,7 @@ error_codes! {
         QuotaExceeded = "quota.exceeded", 409, "The request exceeds a quota";
         NoCapacity = "capacity.exhausted", 409, "No pool has the capacity for the request";
         EngineFailed = "engine.failed", 502, "The infrastructure engine is unreachable or reported an error";
+        StandardViolated = "standard.violated", 409, "The request violates an enforced standard";
         Rejected = "operation.rejected", 409, "The operation was rejected by a safety rule";
         Internal = "internal", 500, "Internal server error";
     }

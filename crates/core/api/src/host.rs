@@ -11,6 +11,7 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::instances::InstanceSet;
 use crate::platform::{Application, ApplicationSpec, GatewaySpec};
 use crate::{DcId, HostId, Resource};
 
@@ -183,18 +184,16 @@ impl HostSpec {
 }
 
 /// The addresses of the instances to which a host's gateway sends an application's requests.
-pub fn serving_addresses(Application { spec, status, .. }: &Application, host: &Host) -> Vec<SocketAddr> {
-    let serving = status.instances_in(&host.spec.dc).serving;
-    if status.template(serving.revision).map_or(&spec.image, |template| &template.image).is_none() {
-        return serving
-            .numbers(spec.instances)
-            .map(|number| host.spec.instance_address(spec, number))
-            .collect();
+pub fn serving_addresses(application: &Application, host: &Host) -> Vec<SocketAddr> {
+    instance_addresses(application, application.status.instances_in(&host.spec.dc).serving, host)
+}
+
+/// The addresses of one set of instances on a host.
+pub fn instance_addresses(Application { spec, status, .. }: &Application, set: InstanceSet, host: &Host) -> Vec<SocketAddr> {
+    if status.template(set.revision).map_or(&spec.image, |template| &template.image).is_none() {
+        return set.numbers(spec.instances).map(|number| host.spec.instance_address(spec, number)).collect();
     }
-    let pods = status
-        .endpoints
-        .iter()
-        .filter(|it| it.host.as_str() == host.name() && it.revision == serving.revision);
+    let pods = status.endpoints.iter().filter(|it| it.host.as_str() == host.name() && it.revision == set.revision);
     pods.map(|pod| pod.address).collect()
 }
 

@@ -2,10 +2,12 @@
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::canary::Canary;
 use crate::{AppId, Condition, DcId, HostId};
 
 /// The most instances per host, and the offset between the instance numbers of two revisions.
@@ -23,6 +25,8 @@ pub struct InstanceTemplate {
     pub command: String,
     /// The container image; `None` for a process.
     pub image: Option<String>,
+    /// The release that provides its files.
+    pub release: Option<ReleaseRef>,
     /// Its arguments.
     pub args: Vec<String>,
     /// Extra environment.
@@ -31,12 +35,31 @@ pub struct InstanceTemplate {
     pub files: BTreeMap<String, String>,
     /// Path of the readiness probe.
     pub probe: Option<String>,
+    /// Path of its Prometheus metrics.
+    pub metrics: Option<String>,
     /// Memory limit in MiB.
     pub memory_mib: Option<u32>,
     /// CPU limit in thousandths of a core.
     pub cpu_millis: Option<u32>,
     /// The applications that it calls.
     pub services: Vec<AppId>,
+}
+
+/// A release whose signature the control plane has verified.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReleaseRef {
+    /// Its name.
+    pub name: String,
+    /// The SHA-256 of its package in hexadecimal, which each host verifies.
+    pub package_sha256: String,
+}
+
+impl ReleaseRef {
+    /// Where a host unpacks it, within the application's directory.
+    pub fn dir(&self, application_dir: &Path) -> PathBuf {
+        application_dir.join("releases").join(&self.package_sha256)
+    }
 }
 
 /// The instances of one revision on each host of a data center.
@@ -66,7 +89,7 @@ impl InstanceSet {
 pub struct DataCenterInstances {
     /// The set that receives requests.
     pub serving: InstanceSet,
-    /// A set that runs without requests: one that is starting, or one that was just replaced.
+    /// A second set: one that is starting, a canary, or one that was just replaced.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub idle: Option<InstanceSet>,
 }
@@ -102,6 +125,9 @@ pub struct ApplicationStatus {
     pub revisions: Vec<InstanceRevision>,
     /// The instances by data center.
     pub data_centers: BTreeMap<DcId, DataCenterInstances>,
+    /// The revision that a rollout is evaluating.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub canary: Option<Canary>,
     /// The ready Pods, whose addresses cannot be derived.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub endpoints: Vec<Endpoint>,
@@ -114,6 +140,12 @@ impl ApplicationStatus {
     pub fn instances_in(&self, dc: &DcId) -> DataCenterInstances {
         let initial = DataCenterInstances { serving: InstanceSet { revision: 0, first: 0 }, idle: None };
         self.data_centers.get(dc).copied().unwrap_or(initial)
+    }
+
+    /// The canary's instances in a data center.
+    pub fn canary_in(&self, dc: &DcId) -> Option<InstanceSet> {
+        let (revision, DataCenterInstances { serving, idle }) = (self.canary.as_ref()?.revision, self.instances_in(dc));
+        idle.into_iter().chain([serving]).find(|set| set.revision == revision)
     }
 
     /// The template of a revision.

@@ -8,7 +8,7 @@ use crate::platform::{ApplicationSpec, Empty};
 use crate::{AccessClass, AppId, FieldErrors, Kind, Object, Reference, ResourceSet, Scope};
 
 /// Leaves room for JSON escapes within one value of the store.
-const SQL_BYTES_MAX: usize = 384 * 1024;
+pub const SQL_BYTES_MAX: usize = 384 * 1024;
 
 /// The schema migrations of the application with the same name. The `migrate` workflow applies them.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -18,7 +18,7 @@ pub struct MigrationSetSpec {
     pub migrations: Vec<Migration>,
 }
 
-/// One change of a schema. It runs in one transaction, and must not be edited once a unit has applied it.
+/// One change of a schema. By default it runs in one transaction. It must not be edited once a unit has applied it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub struct Migration {
@@ -26,6 +26,27 @@ pub struct Migration {
     pub version: i32,
     /// SQL statements, without transaction control.
     pub sql: String,
+}
+
+impl Migration {
+    /// The migration in a file named like `001_tables.sql`; `None` if the name has no version.
+    pub fn from_file(name: &str, sql: String) -> Option<Self> {
+        Some(Self { version: name.split(['_', '-', '.']).next()?.parse().ok()?, sql })
+    }
+
+    /// Whether it has the line `-- dujiang: contract`: it breaks the previous release, so it runs after a rollout.
+    pub fn is_contract(&self) -> bool {
+        self.has_directive("contract")
+    }
+
+    /// False if it has the line `-- dujiang: no-transaction`. It must then be one statement that can be repeated.
+    pub fn is_transactional(&self) -> bool {
+        !self.has_directive("no-transaction")
+    }
+
+    fn has_directive(&self, word: &str) -> bool {
+        self.sql.lines().any(|line| line.strip_prefix("-- dujiang:").is_some_and(|rest| rest.trim() == word))
+    }
 }
 
 impl Kind for MigrationSetSpec {

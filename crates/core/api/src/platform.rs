@@ -10,7 +10,7 @@ use crate::app_report::ReportsSpec;
 use crate::auth::AuthSpec;
 use crate::dns::DnsSpec;
 use crate::hooks::HooksSpec;
-use crate::instances::{ApplicationStatus, INSTANCES_MAX, InstanceTemplate};
+use crate::instances::{ApplicationStatus, INSTANCES_MAX, InstanceTemplate, ReleaseRef};
 pub use crate::network::Network;
 use crate::telemetry::{Slo, TelemetrySpec};
 use crate::workload::{AutoscaleSpec, CacheSpec, JobSpec};
@@ -104,6 +104,12 @@ pub struct ApplicationSpec {
     /// The container image in which the command runs on Kubernetes. Without one, it runs as a process on the hosts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub image: Option<String>,
+    /// The release that it runs. Only a rollout sets it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<ReleaseRef>,
+    /// The team that is responsible for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub owner: Option<String>,
     /// The environment that determines its zone, quota and payer. Cannot change. Without one it is in the internal zone.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub environment: Option<String>,
@@ -122,6 +128,9 @@ pub struct ApplicationSpec {
     /// Path of the readiness probe; without one, accepting connections suffices. Not with the SDK.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub probe: Option<String>,
+    /// Path at which it serves Prometheus metrics. Not with the SDK.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub metrics: Option<String>,
     /// Memory limit per instance in MiB: of the container, or of each process's data segment (`RLIMIT_DATA`).
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub memory_mib: Option<u32>,
@@ -179,9 +188,8 @@ impl ApplicationSpec {
 
     /// What its instances run.
     pub fn template(&self) -> InstanceTemplate {
-        let Self { command, image, args, env, files, probe, memory_mib, cpu_millis, services, .. } =
-            self.clone();
-        InstanceTemplate { command, image, args, env, files, probe, memory_mib, cpu_millis, services }
+        let Self { command, image, release, args, env, files, probe, metrics, memory_mib, cpu_millis, services, .. } = self.clone();
+        InstanceTemplate { command, image, release, args, env, files, probe, metrics, memory_mib, cpu_millis, services }
     }
 
     /// Whether it serves requests for hostnames that no application owns.

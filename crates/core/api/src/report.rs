@@ -7,9 +7,10 @@ use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::canary::CanarySample;
 use crate::health::ReplicaHealth;
 use crate::unit::{SyncSet, UnverifiedInterval};
-use crate::{DcId, Epoch, Lsn, Position, Revision, UnitId};
+use crate::{AppId, DcId, Epoch, Lsn, Position, Revision, UnitId};
 
 /// One agent's view of one unit's replica in its data center.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -175,6 +176,9 @@ pub struct GatewayReport {
     /// Counters of requests from its direct clients, by unit. They reset when the gateway restarts.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub requests: BTreeMap<UnitId, RequestTotals>,
+    /// The responses of this host's instances, for each application that has a canary.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub canaries: BTreeMap<AppId, CanarySample>,
 }
 
 impl GatewayReport {

@@ -64,7 +64,8 @@ pub struct SecretSpec {
     pub secrets: BTreeMap<String, String>,
 }
 
-fn validate(field: &str, values: &BTreeMap<String, String>, errors: &mut FieldErrors) {
+/// Validates the keys and the size of settings.
+pub fn validate(field: &str, values: &BTreeMap<String, String>, errors: &mut FieldErrors) {
     let is_key = |key: &String| {
         !key.is_empty() && key.bytes().all(|it| it.is_ascii_alphanumeric() || b"._-".contains(&it))
     };

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use dujiang_api::bindings::{DatabaseRoute, UnitAssignment, UnitAssignments};
+use dujiang_api::canary::CanaryTraffic;
 use dujiang_api::ids::SLOT_COUNT;
 use dujiang_api::platform::{KeySource, RouteLimits, RouteRule};
 use dujiang_api::{AppId, Code, Epoch, HostId, Revision, Slot, UnitId};
@@ -30,6 +31,8 @@ pub struct CompiledTable {
     pub applications: Vec<CompiledApplication>,
     /// External systems.
     pub backends: Vec<BackendRoute>,
+    /// The indexes of the applications that have a canary.
+    pub canaries: Vec<usize>,
     /// Removed hosts.
     pub revoked: BTreeSet<HostId>,
     /// The index of each hostname's application, and whether the hostname requires an API key.
@@ -74,6 +77,10 @@ pub struct CompiledApplication {
     pub id: AppId,
     /// Its instances on this host.
     pub instances: Vec<SocketAddr>,
+    /// The requests that its canary receives, if it has one.
+    pub canary: Option<CanaryTraffic>,
+    /// The canary's instances on this host.
+    pub canary_instances: Vec<SocketAddr>,
     /// Mesh addresses of other hosts with instances, those of the same data center first.
     pub fallbacks: Vec<SocketAddr>,
     /// Who may call it.
@@ -102,6 +109,8 @@ impl CompiledApplication {
         Self {
             id: id.clone(),
             instances: route.instances.get(host).cloned().unwrap_or_default(),
+            canary: route.canary.as_ref().map(|canary| canary.traffic.clone()),
+            canary_instances: route.canary.as_ref().and_then(|it| it.instances.get(host)).cloned().unwrap_or_default(),
             fallbacks: others(true).chain(others(false)).collect(),
             grants: route.grants.clone(),
             has_sidecars: route.has_sidecars,
@@ -114,6 +123,12 @@ impl CompiledApplication {
 
     fn rule(&self, path: &str) -> Option<&RouteRule> {
         self.routes.iter().find(|rule| path.starts_with(&rule.prefix))
+    }
+
+    /// The slot of a request's routing key, if its route has one.
+    pub(crate) fn slot<'h>(&self, path: &str, header: impl FnOnce(&str) -> HeaderText<'h>) -> Option<Slot> {
+        let path = path.split_once('?').map_or(path, |(path, _)| path);
+        key_slot(self.rule(path)?, path, header).ok()?
     }
 
     /// The limits of the route that serves a path.
@@ -206,7 +221,8 @@ impl CompiledTable {
             hostnames.extend(route.api_hostnames.iter().map(|name| (name.clone(), (index, true))));
         }
         let (backends, revoked) = (table.backends.clone(), table.revoked.clone());
-        Self { version: table.version, units, applications, backends, revoked, hostnames }
+        let canaries = (0..applications.len()).filter(|index| applications[*index].canary.is_some()).collect();
+        Self { version: table.version, units, applications, backends, canaries, revoked, hostnames }
     }
 
     /// The index of the application with this name.
@@ -264,18 +280,10 @@ impl CompiledTable {
             code: Code::RouteUnknown,
             detail: "No application of this platform serves this hostname and path.",
         })?;
-        let (form, key) = match &rule.key {
-            KeySource::None => {
-                return Ok(self.applications[application]
-                    .only_unit
-                    .map_or(Target::Application(application), Target::Unit));
-            }
-            KeySource::Segment { form } => (*form, segment_key(&path[rule.prefix.len()..])?),
-            KeySource::Header { name, form } => (*form, header_key(header(name))?),
-        };
-        let slot =
-            slot_of_key(form, &key).map_err(|detail| Rejection { code: Code::RoutingKeyInvalid, detail })?;
-        self.unit_of(application, slot).map(Target::Unit)
+        match key_slot(rule, path, header)? {
+            Some(slot) => self.unit_of(application, slot).map(Target::Unit),
+            None => Ok(self.applications[application].only_unit.map_or(Target::Application(application), Target::Unit)),
+        }
     }
 
     /// The index of the application that serves a target.
@@ -320,6 +328,15 @@ impl CompiledTable {
             unit => Ok(usize::from(unit)),
         }
     }
+}
+
+fn key_slot<'h>(rule: &RouteRule, path: &str, header: impl FnOnce(&str) -> HeaderText<'h>) -> Result<Option<Slot>, Rejection> {
+    let (form, key) = match &rule.key {
+        KeySource::None => return Ok(None),
+        KeySource::Segment { form } => (*form, segment_key(&path[rule.prefix.len()..])?),
+        KeySource::Header { name, form } => (*form, header_key(header(name))?),
+    };
+    slot_of_key(form, &key).map(Some).map_err(|detail| Rejection { code: Code::RoutingKeyInvalid, detail })
 }
 
 /// True if a segment is `.` or `..`, also percent-encoded: gateway and application could resolve it differently.

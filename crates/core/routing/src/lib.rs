@@ -1,6 +1,7 @@
 //! Request routing: keys, slots and the routing table. Performs no IO; shared by gateways and applications.
 
 pub mod authorization;
+pub mod canary;
 pub mod decision;
 pub mod key;
 pub mod table;

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
 
 use dujiang_api::bindings::DatabaseRoute;
+use dujiang_api::canary::CanaryTraffic;
 use dujiang_api::dns::DnsTable;
 use dujiang_api::platform::RouteRule;
 use dujiang_api::{AppId, DcId, Epoch, HostId, Revision, Slot, SlotRange, UnitId};
@@ -75,6 +76,9 @@ pub struct ApplicationRoute {
     /// Its instances by host.
     #[schema(value_type = BTreeMap<String, Vec<String>>)]
     pub instances: BTreeMap<HostId, Vec<SocketAddr>>,
+    /// Its canary.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub canary: Option<CanaryRoute>,
     /// The hostnames under which it is served to anyone.
     pub hostnames: Vec<String>,
     /// The hostnames under which it is served to the holders of API keys.
@@ -85,6 +89,16 @@ pub struct ApplicationRoute {
     pub has_sidecars: bool,
     /// Who may call it.
     pub grants: Vec<Grant>,
+}
+
+/// How to route to a canary.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CanaryRoute {
+    /// The requests that it receives.
+    pub traffic: CanaryTraffic,
+    /// Its instances by host.
+    #[schema(value_type = BTreeMap<String, Vec<String>>)]
+    pub instances: BTreeMap<HostId, Vec<SocketAddr>>,
 }
 
 /// The permission of one caller to send requests to an application.

@@ -19,18 +19,26 @@ pub struct Step<S> {
     pub timeout: Option<Duration>,
     /// Marks the point of no return: once this step is current, nothing is undone.
     pub irreversible: bool,
+    /// The step keeps running during a pause, so that it can still fail. It must not complete then.
+    pub runs_while_paused: bool,
 }
 
 impl<S: Copy> Step<S> {
     /// A reversible step without a timeout.
     pub const fn new(id: S, name: &'static str) -> Self {
-        Self { id, name, timeout: None, irreversible: false }
+        Self { id, name, timeout: None, irreversible: false, runs_while_paused: false }
     }
 
     /// Sets the timeout.
     #[must_use]
     pub const fn timeout_s(self, seconds: u64) -> Self {
         Self { timeout: Some(Duration::from_secs(seconds)), ..self }
+    }
+
+    /// Keeps this step running during a pause.
+    #[must_use]
+    pub const fn while_paused(self) -> Self {
+        Self { runs_while_paused: true, ..self }
     }
 
     /// Marks this step as the point of no return.
@@ -86,7 +94,7 @@ pub async fn drive<D: Driver>(
     operation: &mut Operation,
 ) -> Result<(), D::Error> {
     let mut result = Ok(());
-    while is_runnable(&operation.status) {
+    while is_runnable(steps, &operation.status) {
         let status = &mut operation.status;
         match (position(steps, status), status.step.clone(), status.abort.clone()) {
             (_, None, None) => advance(steps, status, driver.now()),
@@ -149,9 +157,9 @@ pub(crate) fn is_irreversible(status: &OperationStatus) -> bool {
     status.step.as_ref().is_some_and(|step| step.irreversible)
 }
 
-fn is_runnable(status: &OperationStatus) -> bool {
+fn is_runnable<S>(steps: &[Step<S>], status: &OperationStatus) -> bool {
     matches!(status.state, OperationState::Pending | OperationState::Running)
-        && (!status.paused || status.abort.is_some())
+        && (!status.paused || status.abort.is_some() || position(steps, status).is_some_and(|index| steps[index].runs_while_paused))
 }
 
 fn position<S>(steps: &[Step<S>], status: &OperationStatus) -> Option<usize> {

@@ -26,6 +26,7 @@ use crate::keyring::KeyringFile;
 use crate::member::Member;
 use crate::options::{Options, mtls_client};
 use crate::reporter::Reporter;
+use crate::runtime::Releases;
 use crate::shared::Shared;
 use crate::task::{self, TaskContext};
 use crate::{cache_file, faults, jwks, server};
@@ -71,12 +72,15 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
     let (stop, stopping) = watch::channel(false);
     let context =
         TaskContext { timing: Timing::default(), resources: resources.clone(), report_now, stopping };
-    let (instances, tasks) = (Instances::new(options, probe_client, keys), BTreeMap::new());
+    let releases = Releases::new(shared.control.clone());
+    let downloads = releases.completed.clone();
+    let (instances, tasks) = (Instances::new(options, probe_client, keys, releases), BTreeMap::new());
     let control = shared.control.clone();
     let mut agent = Agent {
         shared,
         resources,
         renewals,
+        downloads,
         context,
         keyring,
         installation,
@@ -126,6 +130,8 @@ struct Agent {
     shared: Arc<Shared>,
     resources: watch::Receiver<ResourceCache>,
     renewals: watch::Receiver<u64>,
+    /// Signals that a release is ready to start.
+    downloads: Arc<Notify>,
     context: TaskContext,
     keyring: KeyringFile,
     installation: Installation,
@@ -158,6 +164,7 @@ impl Agent {
                     }
                 }
                 Ok(()) = self.renewals.changed() => {}
+                () = self.downloads.notified() => {}
             }
         }
     }

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::cache::ResourceCache;
 use crate::jwks::JwksCache;
 use crate::options::Options;
-use crate::runtime::{Caches, HostView, Pods, Processes, Runtime as _};
+use crate::runtime::{Caches, HostView, Pods, Processes, Releases, Runtime as _};
 use crate::supervised::{DesiredProcess, ProcessSet};
 use crate::units_file;
 
@@ -40,12 +40,12 @@ pub(crate) struct Instances {
 }
 
 impl Instances {
-    pub(crate) fn new(options: Options, client: reqwest::Client, keys: watch::Receiver<JwksCache>) -> Self {
+    pub(crate) fn new(options: Options, client: reqwest::Client, keys: watch::Receiver<JwksCache>, releases: Releases) -> Self {
         Self {
             options,
             system: ProcessSet::new(client.clone()),
             caches: Caches::new(client.clone()),
-            processes: Processes::new(client.clone()),
+            processes: Processes::new(client.clone(), releases),
             pods: Pods::new(client),
             units: None,
             keys,

@@ -4,6 +4,7 @@
 
 mod actions;
 mod agent;
+mod builds;
 mod cache;
 mod cache_file;
 mod certificates;

@@ -27,7 +27,7 @@ use tokio::time::{sleep, timeout};
 
 use crate::cache::ResourceCache;
 use crate::shared::Shared;
-use crate::{faults, losses};
+use crate::{builds, faults, losses};
 
 /// A promise request has less than 200 bytes.
 const BODY_BYTES_MAX: usize = 4096;
@@ -85,6 +85,7 @@ fn router(app: App) -> Router {
         .route("/v1/units/{unit}/losses", get(loss_manifests))
         .route("/v1/units/{unit}/jobs", post(poll_job).layer(DefaultBodyLimit::max(JOB_BYTES_MAX)))
         .route("/v1/databases", get(database_reports))
+        .merge(builds::router(&app.shared.options))
         .route_layer(from_fn(require_control));
     Router::new()
         .route("/healthz", get(|| async { "ok\n" }))

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::bindings::{BINDINGS_FILE, Ports};
+use dujiang_api::canary::ENV_SUPERVISED;
 use dujiang_api::instances::{ENV_TEMPLATE, InstanceSet, InstanceTemplate};
 use dujiang_api::platform::{Application, KubernetesSpec, Network};
 use dujiang_api::protocol::Secret;
@@ -178,6 +179,7 @@ impl DesiredState {
             let files = [("units", UNITS_FILE), ("secret", KEYRING_FILE), ("identity", IDENTITY_FILE)];
             command.extend(connection_flags(&files));
             mounts.push(mount("credentials"));
+            env.insert(ENV_SUPERVISED.to_owned(), "1".to_owned());
         } else {
             env.entry("HOME".to_owned()).or_insert_with(|| "/tmp".to_owned());
             env.extend(Ports::POD.environment(
@@ -219,7 +221,7 @@ impl DesiredState {
         let flags = connection_flags(&[("identity", IDENTITY_FILE), ("bindings", BINDINGS_FILE)]);
         let command =
             [&["dujiang", "sidecar", "--data=/nonexistent"].map(str::to_owned)[..], &flags].concat();
-        let template = InstanceTemplate { probe: template.probe.clone(), ..InstanceTemplate::default() };
+        let template = InstanceTemplate { probe: template.probe.clone(), metrics: template.metrics.clone(), ..InstanceTemplate::default() };
         let mut container = container("sidecar", &self.cluster.sidecar_image, SIDECAR_UID, &command);
         container["restartPolicy"] = "Always".into();
         container["startupProbe"] =

@@ -4,6 +4,8 @@
 
 CREATE SCHEMA dujiang;
 GRANT USAGE ON SCHEMA dujiang TO PUBLIC;
+-- Logical replication omits large objects, and even a read-only role could create one.
+REVOKE ALL ON FUNCTION pg_catalog.lo_creat, pg_catalog.lo_create, pg_catalog.lo_from_bytea FROM PUBLIC;
 
 -- The epoch of this database's last promotion. The agent inserts the only row at initialization.
 CREATE TABLE dujiang.fence (

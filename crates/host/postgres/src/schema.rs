@@ -119,20 +119,33 @@ impl Replica {
                 )
                 .await;
         }
-        // A DO block rejects transaction control, which would apply the migration in part.
-        let block = literal(&format!("BEGIN EXECUTE {}; END", literal(&migration.sql)));
-        session
-            .rows_within(
-                MIGRATION_TIMEOUT,
-                "apply the migration",
-                &format!("DO {block}; SET CONSTRAINTS ALL IMMEDIATE"),
-            )
-            .await?;
+        if migration.is_transactional() {
+            // A DO block rejects transaction control, which would apply the migration in part.
+            let block = literal(&format!("BEGIN EXECUTE {}; END", literal(&migration.sql)));
+            session.rows_within(MIGRATION_TIMEOUT, "apply the migration", &format!("DO {block}; SET CONSTRAINTS ALL IMMEDIATE")).await?;
+        } else {
+            self.run_without_transaction(&session, &migration.sql).await?;
+            session.rows_within(MIGRATION_TIMEOUT, "record the migration", &begin).await?;
+        }
         let record = format!(
             "INSERT INTO public.dujiang_migrations (component, version, checksum) VALUES ({}, {version}, decode('{}', 'hex'))",
             literal(self.settings.application.as_str()),
             checksum(migration)
         );
         session.commit_replicated("commit the migration", &record).await
+    }
+
+    /// Leaves the open transaction. An interrupted concurrent build leaves an invalid index, which `IF NOT EXISTS` would accept.
+    async fn run_without_transaction(&self, session: &Session, sql: &str) -> Result<(), PostgresError> {
+        let role = self.as_application_sql().replace("SET LOCAL", "SET");
+        session.rows("leave the transaction", &format!("ROLLBACK; {role}")).await?;
+        let invalid = "SELECT indexrelid::regclass FROM pg_index JOIN pg_class ON oid = indexrelid
+            WHERE NOT indisvalid AND relkind = 'i' AND pg_has_role(relowner, 'USAGE')";
+        let rows = session.rows("list invalid indexes", invalid).await?;
+        let drops: Vec<String> = rows.iter().filter_map(|row| field::<String>(row, 0)).map(|index| format!("DROP INDEX CONCURRENTLY {index}")).collect();
+        for statement in drops.iter().map(String::as_str).chain([sql]) {
+            session.rows_within(MIGRATION_TIMEOUT, "apply the migration", statement).await?;
+        }
+        session.rows("reset the session", "RESET ROLE; RESET search_path").await.map(drop)
     }
 }

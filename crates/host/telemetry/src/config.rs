@@ -61,12 +61,25 @@ pub(crate) fn prometheus(
     local: Addresses,
     files: Files<'_>,
 ) -> Value {
-    let mut addresses = BTreeMap::<String, Vec<String>>::new();
+    let mut groups = BTreeMap::<String, BTreeMap<Option<u64>, Vec<String>>>::new();
     for target in inventory.targets(dc, control) {
-        addresses.entry(target.process).or_default().push(target.address.to_string());
+        groups.entry(target.process).or_default().entry(target.revision).or_default().push(target.address.to_string());
     }
-    let mut jobs: Vec<Value> =
-        addresses.into_iter().map(|(process, address)| job(dc, &process, &address, files.identity)).collect();
+    let mut jobs = Vec::new();
+    for (process, revisions) in groups {
+        let mut job = job(dc, &process, &[], files.identity);
+        let template = job["static_configs"][0].take();
+        let group = |(revision, addresses): (Option<u64>, Vec<String>)| {
+            let mut group = template.clone();
+            group["targets"] = addresses.into();
+            if let Some(revision) = revision {
+                group["labels"]["revision"] = revision.to_string().into();
+            }
+            group
+        };
+        job["static_configs"] = revisions.into_iter().map(group).collect();
+        jobs.push(job);
+    }
     // A Pod's certificate does not list its address.
     for application in inventory.applications.iter().filter(|it| !it.status.endpoints.is_empty()) {
         for job in jobs.iter_mut().filter(|job| job["job_name"] == application.name()) {

@@ -31,6 +31,8 @@ pub(crate) struct Inventory {
 pub(crate) struct Target {
     pub(crate) process: String,
     pub(crate) address: SocketAddr,
+    /// The revision of an application's instance.
+    pub(crate) revision: Option<u64>,
 }
 
 impl Inventory {
@@ -65,7 +67,7 @@ impl Inventory {
     /// Scrape targets on all hosts of a data center. A standalone control server is scraped only by the first data center.
     pub(crate) fn targets(&self, dc: &DcId, control: &[SocketAddr]) -> Vec<Target> {
         let hosts = || self.hosts.iter().map(|host| &host.spec).filter(|host| host.dc == *dc);
-        let target = |process: &str, address| Target { process: process.to_owned(), address };
+        let target = |process: &str, address| Target { process: process.to_owned(), address, revision: None };
         let mut targets = Vec::new();
         for host in hosts() {
             targets.extend([
@@ -81,9 +83,12 @@ impl Inventory {
         });
         targets.extend(local.map(|address| target("control", *address)));
         for app in self.applications.iter().filter(|app| app.spec.data_centers.contains(dc)) {
-            let hosts = self.hosts.iter().filter(|host| host.spec.dc == *dc);
-            let addresses = hosts.flat_map(|host| host::serving_addresses(app, host));
-            targets.extend(addresses.map(|address| target(app.name(), address)));
+            let serving = app.status.instances_in(dc).serving;
+            for set in app.status.canary_in(dc).filter(|set| *set != serving).into_iter().chain([serving]) {
+                let hosts = self.hosts.iter().filter(|host| host.spec.dc == *dc);
+                let addresses = hosts.flat_map(|host| host::instance_addresses(app, set, host));
+                targets.extend(addresses.map(|address| Target { revision: Some(set.revision), ..target(app.name(), address) }));
+            }
         }
         targets
     }

@@ -91,6 +91,12 @@ register! {
         Secret => secret,
         Api => api,
     }
+    "Delivery" {
+        Pipeline => pipeline,
+        Release => release,
+        Rollout => rollout,
+        Standards => standards,
+    }
     "Cloud" {
         Env => environment,
         Machine => machine,
@@ -139,6 +145,7 @@ register! {
         Agent => agent,
         Gateway => gateway,
         Sidecar => sidecar,
+        Runner => runner,
         Telemetry => telemetry,
     }
     "Other" {

@@ -1,5 +1,6 @@
 //! The global options, and the API client and async runtime that commands derive from them.
 
+use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
 
 use dujiang_client::Client;
@@ -10,6 +11,7 @@ use serde::de::DeserializeOwned;
 use tokio::runtime::Builder;
 
 use crate::login::Login;
+use crate::output::Paint;
 
 /// Options that every command accepts.
 #[derive(Debug, clap::Args)]
@@ -93,12 +95,13 @@ impl Context {
 
     /// A client for the stored login, or [`Self::local_client`] if there is none or a global option is set.
     pub fn client(&self) -> Result<Client, Failure> {
-        match &self.globals {
+        let client = match &self.globals {
             Globals { data: None, identity: None, control } if control.is_empty() => {
                 Login::find()?.map_or_else(|| self.local_client(), |login| login.client())
             }
             _ => self.local_client(),
-        }
+        };
+        Ok(client?.on_warning(|text| drop(writeln!(io::stderr(), "{} {text}", Paint::stderr().yellow("warning:")))))
     }
 
     /// A client with a certificate, for `--control` or the platform in the data directory.

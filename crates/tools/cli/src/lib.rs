@@ -4,6 +4,7 @@ pub mod cli;
 pub mod commands;
 pub mod context;
 pub mod deletion;
+mod delivery;
 mod disk_image;
 mod edit;
 pub mod format;

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use dujiang_api::operation::{Operation, OperationResponse, OperationSpec, OperationState, Params};
 use dujiang_client::{Client, Method};
 use dujiang_devcluster::Failure;
+use dujiang_release::operation::rollout_of;
 use serde::de::DeserializeOwned;
 
 use crate::context::Context;
@@ -18,24 +19,24 @@ const POLL_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct StartOptions {
-    /// Only check whether the request would be accepted
+    /// Only check whether the request would be accepted; preflight checks on the hosts are not run
     #[arg(long)]
     pub(crate) dry_run: bool,
     /// Return as soon as the request is accepted
     #[arg(long)]
-    no_wait: bool,
+    pub(crate) no_wait: bool,
     #[command(flatten)]
-    follow: FollowOptions,
+    pub(crate) follow: FollowOptions,
 }
 
 #[derive(Debug, clap::Args)]
 pub(crate) struct FollowOptions {
     /// How long to wait; the operation continues afterwards
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = parse_duration)]
-    timeout: Duration,
+    pub(crate) timeout: Duration,
     /// Output format
     #[arg(short, long, value_enum, default_value_t)]
-    output: Format,
+    pub(crate) output: Format,
 }
 
 #[derive(Debug, clap::Args)]
@@ -64,7 +65,9 @@ pub(crate) fn start(spec: &OperationSpec, options: &StartOptions, context: &Cont
         let needs_approval = response.operation.status.state == OperationState::Awaiting;
         if options.dry_run && format == Format::Table {
             let outcome = if needs_approval { "require approval" } else { "be accepted" };
-            output::line(format_args!("{} would {outcome} (dry run)", spec.kind))
+            output::line(format_args!("{} would {outcome} (dry run)", spec.kind))?;
+            let summary = response.operation.status.events.first().and_then(|event| event.reason.split_once(": "));
+            summary.iter().flat_map(|(_, summary)| summary.split("; ")).try_for_each(|part| output::line(format_args!("  {part}")))
         } else if options.dry_run || options.no_wait || needs_approval {
             print(&response, format)
         } else {
@@ -83,7 +86,7 @@ pub(crate) async fn run_inline<T: DeserializeOwned>(
     Ok((operation, result.map_err(|e| Failure::because("cannot decode the operation's result", &e))?))
 }
 
-/// Prints events until the operation finishes. Fails if the operation does.
+/// Prints events until the operation finishes, or a rollout pauses. Fails if the operation does.
 pub(crate) async fn follow(
     client: &Client,
     mut operation: Operation,
@@ -100,7 +103,8 @@ pub(crate) async fn follow(
             output::line(format_args!("{offset:>6} ms  {label} {}", event.reason))?;
         }
         printed = status.events.len();
-        if status.state.is_finished() {
+        let awaits_user = status.paused && status.abort.is_none() && rollout_of(&operation.spec).is_some();
+        if status.state.is_finished() || awaits_user {
             break;
         }
         if started.elapsed() > options.timeout {

@@ -91,6 +91,7 @@ impl From<Problem> for Failure {
                 | Code::RevisionConflict
                 | Code::AlreadyExists
                 | Code::QuotaExceeded
+                | Code::StandardViolated
                 | Code::NoCapacity,
             ) => Self::rejected(message),
             Some(Code::RequestInvalid | Code::RouteUnknown) => Self::usage(message),

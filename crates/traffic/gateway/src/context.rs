@@ -6,9 +6,10 @@ use std::time::{Duration, Instant};
 
 use data_encoding::HEXLOWER;
 use dujiang_api::platform::RouteLimits;
-use dujiang_api::protocol::{HEADER_API_KEY, HEADER_SERVICE};
+use dujiang_api::protocol::{HEADER_API_KEY, HEADER_CALLER, HEADER_SERVICE};
 use dujiang_api::{Code, Problem};
 use dujiang_routing::authorization::{Caller, authorize};
+use dujiang_routing::canary::Customer;
 use dujiang_routing::decision::CompiledApplication;
 use dujiang_routing::table::Grant;
 use dujiang_routing::{CompiledTable, Destination, Target};
@@ -22,7 +23,7 @@ use crate::limits::STREAM_IDLE_MAX;
 use crate::payload::{Payload, PayloadError};
 use crate::problem;
 use crate::response_body::{ResponseBody, problem_response};
-use crate::sanitize::ValidRequest;
+use crate::sanitize::{BAGGAGE, ValidRequest};
 use crate::trace::TraceContext;
 use crate::worker::{UnitView, View, Worker};
 
@@ -60,6 +61,10 @@ pub(crate) struct Route {
     /// Index of the application's grant that permits the request, if it needs one.
     pub(crate) grant: Option<usize>,
     pub(crate) limits: RouteLimits,
+    /// The sender, while any application has a canary.
+    pub(crate) customer: Option<Customer>,
+    /// Whether the application's canary serves the request.
+    pub(crate) is_canary: bool,
 }
 
 impl Route {
@@ -140,9 +145,29 @@ impl RequestContext<'_> {
         let limits = application
             .map(|index| view.compiled.applications[index].limits(request.path))
             .unwrap_or_default();
-        let route = Route { view, target, application, grant: application.and(grant), limits };
+        let (customer, is_canary) = self.select_canary(&view.compiled, target, request);
+        let route = Route { view, target, application, grant: application.and(grant), limits, customer, is_canary };
         self.route = Some(route.clone());
         Ok(route)
+    }
+
+    /// An application's requests to itself, such as messages between its units, are background work and stay on the stable track.
+    fn select_canary(&self, table: &CompiledTable, target: Target, request: &ValidRequest<'_>) -> (Option<Customer>, bool) {
+        if table.canaries.is_empty() {
+            return (None, false);
+        }
+        let baggage = request.text(BAGGAGE).filter(|_| !self.client.is_external);
+        let address = self.client.peer.ip().to_string();
+        let (customer, is_selected) = table.select_canary(
+            (target, request.path),
+            |name| request.header(name),
+            baggage.and_then(Customer::from_baggage),
+            address.as_bytes(),
+        );
+        let forwarded = request.text(HEADER_CALLER).filter(|_| self.client.is_gateway());
+        let caller = self.client.application.get().map(String::as_str).or(forwarded);
+        let is_own = caller.is_some_and(|caller| table.application(caller) == table.application_of(target));
+        (Some(customer), is_selected && !is_own)
     }
 
     /// The application that the request names, if any, and the grant that it needs, if any.

@@ -13,6 +13,7 @@ use dujiang_routing::{CompiledTable, Destination, RoutingTable};
 use dujiang_service::lock;
 use tokio::sync::watch;
 
+use crate::canary::CanaryCounts;
 use crate::health::{HealthRegistry, probe};
 use crate::limits::{REPORT_GAP, REPORT_INTERVAL, REPORT_TIMEOUT};
 use crate::stats::{Counts, UnitCounts};
@@ -30,6 +31,7 @@ pub(crate) struct ControlLink {
     pub(crate) dns_table: watch::Sender<Option<Arc<DnsTable>>>,
     pub(crate) counts: Arc<Counts>,
     pub(crate) health: Arc<HealthRegistry>,
+    pub(crate) canaries: Arc<CanaryCounts>,
 }
 
 impl ControlLink {
@@ -75,9 +77,12 @@ impl ControlLink {
             return false;
         }
         let compiled = CompiledTable::new(table, &self.host);
-        let instances: Vec<_> =
-            compiled.applications.iter().flat_map(|application| application.instances.clone()).collect();
-        for address in self.health.set_instances(&instances) {
+        let stable: Vec<_> = compiled.applications.iter().flat_map(|it| it.instances.clone()).collect();
+        let canaries = compiled.applications.iter().flat_map(|it| it.canary_instances.clone());
+        let new = self.health.set_instances(&canaries.chain(stable.clone()).collect::<Vec<_>>());
+        self.health.set_stable(&stable);
+        self.canaries.update(&compiled, self.counts.threads.len());
+        for address in new {
             tokio::spawn(probe(self.health.clone(), self.probe.clone(), address));
         }
         tracing::info!(version = %table.version, "new routing table");
@@ -149,6 +154,6 @@ impl ControlLink {
             counts.iter().filter_map(|(unit, counts)| Some((unit.clone(), stats(counts)?))).collect();
         let requests = counts.iter().map(|(unit, counts)| (unit.clone(), counts.totals()));
         let requests = requests.filter(|(_, totals)| totals.total > 0).collect();
-        GatewayReport { table, in_flight, held, cutovers, requests }
+        GatewayReport { table, in_flight, held, cutovers, requests, canaries: self.canaries.report() }
     }
 }

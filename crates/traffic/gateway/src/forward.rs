@@ -130,9 +130,16 @@ impl RequestContext<'_> {
         application: usize,
         in_flight: &mut Option<InFlight>,
     ) -> AttemptResult {
-        let instances = route.view.applications[application].round_robin();
-        for instance in instances.filter(|i| i.health.as_ref().is_none_or(|health| health.admits())) {
-            match self.exchange(outgoing, route, instance).await {
+        let view = &route.view.applications[application];
+        for instance in view.round_robin(route.is_canary).filter(|i| i.health.as_ref().is_none_or(|health| health.admits())) {
+            let track = view.tracks.as_ref().map(|tracks| (&tracks[usize::from(route.is_canary)], Instant::now()));
+            let result = self.exchange(outgoing, route, instance).await;
+            match (&result, track) {
+                (Ok((head, ..)), Some((shard, at))) => shard.record_response(head.status.as_u16(), at.elapsed()),
+                (Err(ForwardError::Sent(_) | ForwardError::TimedOut), Some((shard, at))) => shard.record_response(502, at.elapsed()),
+                _ => {}
+            }
+            match result {
                 Ok((head, connection, fully_sent)) => {
                     // A sidecar reports its program's connection failures with these.
                     if matches!(head.status.as_u16(), 503 | 504) && route.has_sidecars() {

@@ -12,6 +12,7 @@ use tokio::sync::watch;
 
 use crate::access_log::{self, AccessLogQueue};
 use crate::calls::Edges;
+use crate::canary::CanaryCounts;
 use crate::control_link::ControlLink;
 use crate::error::Error;
 use crate::health::HealthRegistry;
@@ -72,6 +73,7 @@ impl Gateway {
         let (event_tx, event_rx) = mpsc::channel();
         let counts = Arc::new(Counts::new(threads));
         let health = Arc::new(HealthRegistry::default());
+        let canaries = Arc::<CanaryCounts>::default();
         let (table, table_rx) = watch::channel(None);
         let (dns_table, dns_table_rx) = watch::channel(None);
         // If a later step fails, dropping `gateway` stops the threads already started.
@@ -97,13 +99,14 @@ impl Gateway {
             dns_table,
             counts: gateway.counts.clone(),
             health: health.clone(),
+            canaries: canaries.clone(),
             host: options.host.clone(),
             cache: options.cache,
         });
         let (counts, metrics_table) = (gateway.counts.clone(), table_rx.clone());
         let edges = Arc::<Edges>::default();
         let metrics =
-            Arc::new(Metrics { counts, edges: edges.clone(), health: health.clone(), table: metrics_table });
+            Arc::new(Metrics { counts, edges: edges.clone(), canaries: canaries.clone(), health: health.clone(), table: metrics_table });
         let server = dns::Server {
             local_host: options.host,
             host: options.listen.ip(),
@@ -132,6 +135,7 @@ impl Gateway {
                 stop: stopped.clone(),
                 counts: gateway.counts.clone(),
                 edges: edges.clone(),
+                canaries: canaries.clone(),
                 health: health.clone(),
                 log: log.clone(),
                 journal: journal.clone(),

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
+use dujiang_api::canary::HEADER_STABLE;
 use dujiang_service::lock;
 
 use crate::limits::{
@@ -18,6 +19,8 @@ pub(crate) struct Health {
     created_at: Instant,
     /// Set by failed probes.
     down: AtomicBool,
+    /// False for a canary.
+    is_stable: AtomicBool,
     probe_failures: AtomicU32,
     exchange_failures: AtomicU32,
     /// End of a passive ejection in ms since `created_at`; 0 if not ejected.
@@ -30,6 +33,7 @@ impl Health {
         Self {
             created_at: Instant::now(),
             down: AtomicBool::new(false),
+            is_stable: AtomicBool::new(false),
             probe_failures: AtomicU32::new(0),
             exchange_failures: AtomicU32::new(0),
             ejected_until_ms: AtomicU64::new(0),
@@ -129,6 +133,13 @@ impl HealthRegistry {
         new
     }
 
+    /// Marks exactly these instances as stable, which their probes then tell them.
+    pub(crate) fn set_stable(&self, addresses: &[SocketAddr]) {
+        for (address, health) in lock(&self.instances).iter() {
+            health.is_stable.store(addresses.contains(address), Ordering::Relaxed);
+        }
+    }
+
     fn contains(&self, address: SocketAddr) -> bool {
         lock(&self.instances).contains_key(&address)
     }
@@ -139,7 +150,11 @@ pub(crate) async fn probe(registry: Arc<HealthRegistry>, client: reqwest::Client
     let url = format!("https://{address}/readyz");
     while registry.contains(address) {
         let health = registry.get_or_insert(address);
-        let response = client.get(&url).timeout(PROBE_TIMEOUT).send().await;
+        let mut request = client.get(&url).timeout(PROBE_TIMEOUT);
+        if health.is_stable.load(Ordering::Relaxed) {
+            request = request.header(HEADER_STABLE, "1");
+        }
+        let response = request.send().await;
         let healthy = response.as_ref().is_ok_and(|response| response.status().is_success());
         if health.record_probe(healthy) {
             tracing::info!(instance = %address, healthy, "instance readiness changed");

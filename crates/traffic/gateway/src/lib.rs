@@ -19,6 +19,7 @@ mod affinity;
 mod boundary;
 mod cache;
 mod calls;
+mod canary;
 mod chunked;
 mod context;
 mod control_link;

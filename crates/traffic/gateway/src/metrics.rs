@@ -13,6 +13,7 @@ use prometheus_client::registry::Registry;
 use tokio::sync::watch;
 
 use crate::calls::Edges;
+use crate::canary::{CanaryCounts, TRACKS};
 use crate::counter::Counter;
 use crate::health::HealthRegistry;
 use crate::stats::{Counts, Histogram, LATENCY_BOUNDS, Shard, ThreadCounts};
@@ -20,6 +21,7 @@ use crate::stats::{Counts, Histogram, LATENCY_BOUNDS, Shard, ThreadCounts};
 pub(crate) struct Metrics {
     pub(crate) counts: Arc<Counts>,
     pub(crate) edges: Arc<Edges>,
+    pub(crate) canaries: Arc<CanaryCounts>,
     pub(crate) health: Arc<HealthRegistry>,
     pub(crate) table: watch::Receiver<Option<Arc<CompiledTable>>>,
 }
@@ -70,6 +72,13 @@ impl Collector for Metrics {
             &s.latency
         })?;
         durations(&mut encoder, &units, "hold_duration_seconds", "Time requests were held.", |s| &s.holds)?;
+        let mut tracks = Vec::new();
+        for (application, counts) in self.canaries.all() {
+            let labels = |track: &str| vec![("service", application.to_string()), ("track", track.to_owned())];
+            tracks.extend(TRACKS.map(labels).into_iter().zip(counts.tracks));
+        }
+        responses(&mut encoder, &tracks, "rollout_requests", "Responses of stable and canary instances.")?;
+        durations(&mut encoder, &tracks, "rollout_request_duration_seconds", "Time to the response head.", |s| &s.latency)?;
         self.holding(&mut encoder, &units)?;
         self.threads(&mut encoder)?;
         self.instances(&mut encoder)

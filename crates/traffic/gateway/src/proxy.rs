@@ -151,7 +151,7 @@ impl RequestContext<'_> {
             Origin::Client { address, is_external, has_api_key: is_external && route.grant.is_some() }
         };
         let mut head = Vec::with_capacity(HEAD_BYTES_TYPICAL);
-        request.write(&mut head, &origin, &self.trace);
+        request.write(&mut head, &origin, &self.trace, route.customer.as_ref());
         let upgrade = request.upgrade(self.client.is_gateway()).filter(|_| matches!(payload, Payload::None));
         let caller = route.grant().map(|(grant, _)| &grant.caller).or(self.client.application.get());
         for (name, value) in [

@@ -8,12 +8,16 @@ use dujiang_api::protocol::{
     HEADER_API_KEY, HEADER_CALLER, HEADER_EPOCH, HEADER_HOP, HEADER_IDEMPOTENCY_KEY, HEADER_SERVICE,
     HEADER_UNIT, UPGRADE_TUNNEL,
 };
+use dujiang_routing::canary::{BAGGAGE_KEY, Customer};
 use dujiang_routing::{HeaderText, Rejection};
 use http::header::{self, HeaderMap, HeaderName};
 use http::{Method, Version, request};
 
 use crate::boundary::is_proxy_header;
 use crate::trace::{TRACEPARENT, TraceContext};
+
+/// The header of W3C Baggage.
+pub(crate) const BAGGAGE: &str = "baggage";
 
 /// Whether the header is hop-by-hop (RFC 9110, section 7.6.1).
 pub(crate) fn is_hop_by_hop(name: &HeaderName) -> bool {
@@ -126,7 +130,7 @@ impl<'r> ValidRequest<'r> {
 
     /// Writes the request line and end-to-end headers. Each attempt appends unit, epoch, hop, length and the
     /// empty line.
-    pub(crate) fn write(&self, out: &mut Vec<u8>, origin: &Origin, trace: &TraceContext) {
+    pub(crate) fn write(&self, out: &mut Vec<u8>, origin: &Origin, trace: &TraceContext, customer: Option<&Customer>) {
         let headers = &self.parts.headers;
         out.extend_from_slice(self.parts.method.as_str().as_bytes());
         out.push(b' ');
@@ -134,7 +138,7 @@ impl<'r> ValidRequest<'r> {
         out.extend_from_slice(b" HTTP/1.1\r\n");
         let mut host = false;
         for (name, value) in headers {
-            if self.drops(name, origin, trace) {
+            if self.drops(name, origin, trace) || customer.is_some() && name == BAGGAGE {
                 continue;
             }
             host |= *name == header::HOST;
@@ -146,6 +150,12 @@ impl<'r> ValidRequest<'r> {
             line(out, b"host", authority.as_bytes());
         }
         line(out, TRACEPARENT.as_bytes(), trace.header());
+        if let Some(customer) = customer {
+            let members = headers.get_all(BAGGAGE).iter().flat_map(|value| value.to_str().unwrap_or_default().split(','));
+            let others = members.map(str::trim).filter(|member| !member.is_empty() && !member.starts_with(BAGGAGE_KEY));
+            let baggage = others.fold(customer.to_string(), |baggage, member| baggage + "," + member);
+            line(out, BAGGAGE.as_bytes(), baggage.as_bytes());
+        }
         if let Origin::Client { address, .. } = origin {
             line(out, b"x-forwarded-for", address.as_bytes());
         }

@@ -17,6 +17,7 @@ use tokio::sync::{Notify, watch};
 
 use crate::access_log::AccessLogQueue;
 use crate::calls::{ANONYMOUS, EdgeView, Edges};
+use crate::canary::CanaryCounts;
 use crate::cutover;
 use crate::downstream::{ClientState, Clock};
 use crate::health::HealthRegistry;
@@ -38,6 +39,7 @@ pub(crate) struct WorkerConfig {
     pub(crate) stop: watch::Receiver<bool>,
     pub(crate) counts: Arc<Counts>,
     pub(crate) edges: Arc<Edges>,
+    pub(crate) canaries: Arc<CanaryCounts>,
     pub(crate) health: Arc<HealthRegistry>,
     pub(crate) log: Option<AccessLogQueue>,
     pub(crate) journal: Option<JournalQueue>,
@@ -77,6 +79,7 @@ pub(crate) struct Worker {
     connections_max: usize,
     all_counts: Arc<Counts>,
     edges: Arc<Edges>,
+    canaries: Arc<CanaryCounts>,
     health: Arc<HealthRegistry>,
     targets: RefCell<HashMap<(SocketAddr, UpstreamKind), Rc<Upstream>>>,
     clients: RefCell<HashMap<u64, Rc<ClientState>>>,
@@ -113,7 +116,10 @@ pub(crate) struct UnitView {
 }
 
 pub(crate) struct ApplicationView {
-    instances: Vec<Rc<Upstream>>,
+    /// By track: stable, then canary.
+    instances: [Vec<Rc<Upstream>>; 2],
+    /// The counters of each track, during a rollout.
+    pub(crate) tracks: Option<[Arc<Shard>; 2]>,
     next: Cell<usize>,
     /// Gateways of other hosts with instances, nearest first.
     pub(crate) fallbacks: Vec<Rc<Upstream>>,
@@ -124,12 +130,11 @@ pub(crate) struct ApplicationView {
 }
 
 impl ApplicationView {
-    /// Iterates over all instances, rotating the starting point.
-    pub(crate) fn round_robin(&self) -> impl Iterator<Item = &Rc<Upstream>> {
-        let first = self.next.get();
+    /// Iterates over the instances of one track, rotating the starting point.
+    pub(crate) fn round_robin(&self, is_canary: bool) -> impl Iterator<Item = &Rc<Upstream>> {
+        let (instances, first) = (&self.instances[usize::from(is_canary)], self.next.get());
         self.next.set(first.wrapping_add(1));
-        let count = self.instances.len();
-        (0..count).map(move |step| &self.instances[first.wrapping_add(step) % count])
+        (0..instances.len()).map(move |step| &instances[first.wrapping_add(step) % instances.len()])
     }
 }
 
@@ -155,6 +160,7 @@ impl Worker {
             number: config.number,
             all_counts: config.counts,
             edges: config.edges,
+            canaries: config.canaries,
             health: config.health,
             targets: RefCell::default(),
             clients: RefCell::default(),
@@ -231,11 +237,9 @@ impl Worker {
         let units = units.collect();
         let edge = |labels: [&str; 3]| self.edges.view(labels, self.number, self.all_counts.threads.len());
         let applications = compiled.applications.iter().map(|application| ApplicationView {
-            instances: application
-                .instances
-                .iter()
-                .map(|address| self.upstream(*address, UpstreamKind::Instance))
-                .collect(),
+            instances: [&application.instances, &application.canary_instances]
+                .map(|addresses| addresses.iter().map(|address| self.upstream(*address, UpstreamKind::Instance)).collect()),
+            tracks: self.canaries.shards(&application.id, self.number),
             next: Cell::new(self.number),
             fallbacks: application
                 .fallbacks

@@ -61,7 +61,7 @@ pub trait Application: Send + Sync + 'static {
         outcome: &MessageOutcome,
     ) -> impl Future<Output = Result<(), Failure>> + Send;
 
-    /// Background task for a unit. It runs on one instance while the local replica is the primary in the
+    /// Background task for a unit. It runs on one stable instance, never a canary, while the local replica is the primary in the
     /// context's epoch. It can be cancelled at any await, which rolls back uncommitted work, and restarts at
     /// the unit's next home.
     fn background(&self, unit: UnitContext) -> impl Future<Output = ()> + Send {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::{Epoch, UnitId};
+use tokio::sync::watch;
 use tokio::task::{AbortHandle, JoinSet};
 
 use crate::application::Application;
@@ -26,13 +27,13 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 const EPOCH: &str = "SELECT CASE WHEN NOT pg_is_in_recovery() THEN (SELECT epoch FROM dujiang.fence) END";
 const LOCK: &str = "SELECT pg_try_advisory_lock(1684826985, 2)";
 
-/// Maintains one task per unit until cancelled.
-pub(crate) async fn supervise<A: Application>(app: Arc<A>, state: LayerState, http: reqwest::Client) {
+/// Maintains one task per unit until cancelled. A canary starts none until `is_stable` is true.
+pub(crate) async fn supervise<A: Application>(app: Arc<A>, state: LayerState, http: reqwest::Client, mut is_stable: watch::Receiver<bool>) {
     let mut changes = state.units.changes();
     let mut tasks = JoinSet::new();
     let mut running: BTreeMap<UnitId, (Arc<Unit>, AbortHandle)> = BTreeMap::new();
     loop {
-        let units = state.units.all();
+        let units = if *is_stable.borrow_and_update() { state.units.all() } else { Vec::new() };
         running.retain(|_, (unit, task)| {
             // Restart a task that panicked or whose unit entry changed.
             let keep = units.iter().any(|existing| Arc::ptr_eq(existing, unit)) && !task.is_finished();
@@ -49,6 +50,7 @@ pub(crate) async fn supervise<A: Application>(app: Arc<A>, state: LayerState, ht
         }
         tokio::select! {
             _ = changes.changed() => {}
+            Ok(()) = is_stable.changed() => {}
             Some(_) = tasks.join_next() => {}
             () = tokio::time::sleep(UNITS_POLL_INTERVAL) => {
                 if let Err(error) = state.units.refresh() {

@@ -12,14 +12,15 @@ use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
 use dujiang_api::Code;
+use dujiang_api::canary::{ENV_SUPERVISED, HEADER_STABLE};
 use dujiang_pki::{Acceptor, AllowedPeers, Identity, Peer, Role, TlsListener};
 use dujiang_service::http::{Limits, Server as HttpServer};
 use dujiang_service::metrics::MEDIA_TYPE;
 use futures_util::FutureExt;
 use http::header::CONTENT_TYPE;
-use http::{Extensions, Method, StatusCode};
+use http::{Extensions, HeaderMap, Method, StatusCode};
 use tokio::net::TcpListener;
-use tokio::sync::Semaphore;
+use tokio::sync::{Semaphore, watch};
 use tokio::task::JoinSet;
 
 use crate::application::Application;
@@ -91,7 +92,8 @@ impl<A: Application> Server<A> {
     /// Serves until `shutdown` resolves, then drains in-flight requests.
     pub async fn run(self, shutdown: impl Future<Output = ()>) {
         let stopping = Arc::new(AtomicBool::new(false));
-        let requests = router(&self.app, &self.state, &self.http, &stopping);
+        let is_stable = watch::Sender::new(std::env::var_os(ENV_SUPERVISED).is_none());
+        let requests = router(&self.app, &self.state, &self.http, &stopping, is_stable.clone());
         let metrics = metrics_router(&self.state.metrics).fallback(|| async {
             Rejection::new(Code::Forbidden, "the telemetry collector may only access /metrics")
         });
@@ -107,7 +109,7 @@ impl<A: Application> Server<A> {
         };
         // Dropping this future aborts the background tasks.
         let mut background = JoinSet::new();
-        background.spawn(supervise(self.app, self.state, self.http));
+        background.spawn(supervise(self.app, self.state, self.http, is_stable.subscribe()));
         HttpServer::per_connection(select_router, LIMITS).serve(self.listener, shutdown).await;
     }
 }
@@ -133,6 +135,7 @@ fn router<A: Application>(
     state: &LayerState,
     gateway: &reqwest::Client,
     stopping: &Arc<AtomicBool>,
+    is_stable: watch::Sender<bool>,
 ) -> Router {
     let messages = Router::new().route(MESSAGES, post(inbox::receive::<A>)).with_state(Arc::clone(app));
     let document = Arc::new(app.openapi());
@@ -158,7 +161,7 @@ fn router<A: Application>(
         .layer(from_fn_with_state(layer, unit_middleware));
     Router::new()
         .route("/healthz", get(|| async { Json(serde_json::json!({"healthy": true})) }))
-        .route("/readyz", get(move || async move { ready(&stopping) }))
+        .route("/readyz", get(move |headers: HeaderMap| async move { ready(&stopping, &is_stable, &headers) }))
         .merge(metrics_router(&state.metrics))
         .merge(instance_routes)
         .route("/openapi.json", get(move || async move { Json((*document).clone()) }))
@@ -177,7 +180,8 @@ fn metrics_router(metrics: &Arc<Metrics>) -> Router {
     Router::new().route("/metrics", get(move || async move { scrape(&metrics) }))
 }
 
-fn ready(stopping: &AtomicBool) -> Response {
+fn ready(stopping: &AtomicBool, is_stable: &watch::Sender<bool>, headers: &HeaderMap) -> Response {
+    is_stable.send_if_modified(|it| headers.contains_key(HEADER_STABLE) && !std::mem::replace(it, true));
     // Startup has completed if this handler runs.
     let ready = !stopping.load(Ordering::Acquire);
     let status = if ready { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE };

@@ -3,6 +3,7 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::Router;
@@ -11,7 +12,9 @@ use axum::extract::{Request, State};
 use axum::http::{Extensions, HeaderMap, StatusCode, Uri, Version, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
+use dujiang_api::canary::HEADER_STABLE;
 use dujiang_api::error::chain;
+use dujiang_api::instances::InstanceTemplate;
 use dujiang_api::protocol::{HEADER_EPOCH, HEADER_SERVICE, HEADER_UNIT, UPGRADE_TUNNEL};
 use dujiang_api::{Code, Epoch, Problem, UnitId};
 use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
@@ -40,6 +43,8 @@ const LIMITS: Limits = Limits {
 /// Shorter than the keep-alive timeouts of common servers, for the same reason.
 const POOL_IDLE_TIMEOUT: Duration = Duration::from_secs(1);
 const PROBE_TIMEOUT: Duration = Duration::from_millis(900);
+const METRICS_BYTES_MAX: usize = 1 << 20;
+const RESERVED_METRICS: [&str; 6] = ["dujiang_", "etcd_", "node_", "pg_", "process_", "ALERTS"];
 /// Longest wait until the routes include a request's epoch.
 const ROUTES_TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a request that the gateway has abandoned still counts as running.
@@ -54,7 +59,10 @@ struct Inner {
     client: Client<HttpConnector, Body>,
     port: u16,
     probe: Option<String>,
+    metrics_path: Option<String>,
     metrics: Metrics,
+    /// Set once the gateway routes to this instance as a stable one.
+    is_stable: AtomicBool,
 }
 
 pub(crate) async fn bind(context: &Context, address: SocketAddr) -> io::Result<TlsListener> {
@@ -81,14 +89,28 @@ pub(crate) async fn serve(listener: TlsListener, upstream: Upstream, shutdown: i
 }
 
 impl Upstream {
-    pub(crate) fn new(context: Arc<Context>, port: u16, probe: Option<String>, is_in_pod: bool) -> Self {
+    pub(crate) fn new(context: Arc<Context>, port: u16, template: &InstanceTemplate, is_in_pod: bool) -> Self {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(POOL_IDLE_TIMEOUT)
             .build(connector);
-        Self(Arc::new(Inner { context, client, port, probe, metrics: Metrics::new(is_in_pod) }))
+        let (probe, metrics_path, metrics) = (template.probe.clone(), template.metrics.clone(), Metrics::new(is_in_pod));
+        Self(Arc::new(Inner { context, client, port, probe, metrics_path, metrics, is_stable: AtomicBool::new(false) }))
+    }
+
+    pub(crate) fn is_stable(&self) -> bool {
+        self.0.is_stable.load(Ordering::Relaxed)
+    }
+
+    /// The program's own metrics in the Prometheus text format, except those that could pass for the platform's.
+    async fn program_metrics(&self) -> Option<String> {
+        let response = self.0.client.get(self.uri(self.0.metrics_path.as_deref()?)?).await.ok()?;
+        let body = Some(response).filter(|it| it.status().is_success())?.into_body();
+        let body = axum::body::to_bytes(Body::new(body), METRICS_BYTES_MAX).await.ok()?;
+        let is_own = |line: &&str| line.starts_with(char::is_alphabetic) && !RESERVED_METRICS.iter().any(|it| line.starts_with(it));
+        Some(str::from_utf8(&body).ok()?.lines().filter(is_own).flat_map(|line| [line, "\n"]).collect())
     }
 
     fn uri(&self, path: &str) -> Option<Uri> {
@@ -196,13 +218,18 @@ async fn splice(
     copy_bidirectional(&mut TokioIo::new(gateway?.await.ok()?), &mut program.await?).await.ok()
 }
 
-async fn ready(State(upstream): State<Upstream>) -> StatusCode {
+async fn ready(State(upstream): State<Upstream>, headers: HeaderMap) -> StatusCode {
+    upstream.0.is_stable.fetch_or(headers.contains_key(HEADER_STABLE), Ordering::Relaxed);
     if upstream.is_ready().await { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
 }
 
 async fn scrape(State(upstream): State<Upstream>) -> Response {
     match metrics::encode_text(upstream.0.metrics.collect()) {
-        Ok(text) => ([(header::CONTENT_TYPE, metrics::MEDIA_TYPE)], text).into_response(),
+        Ok(text) => match timeout(PROBE_TIMEOUT, upstream.program_metrics()).await {
+            // The older format accepts both parts.
+            Ok(Some(own)) => ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], own + &text).into_response(),
+            _ => ([(header::CONTENT_TYPE, metrics::MEDIA_TYPE)], text).into_response(),
+        },
         Err(error) => problem_response(&Problem::new(Code::Internal, error.to_string())),
     }
 }

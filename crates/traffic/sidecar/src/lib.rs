@@ -85,7 +85,7 @@ pub async fn run(
         .map(|launch| Program::start(&context, launch, &options.template, ports))
         .transpose()?;
     on_start(port);
-    let upstream = Upstream::new(context.clone(), port, options.template.probe.clone(), program.is_none());
+    let upstream = Upstream::new(context.clone(), port, &options.template, program.is_none());
     let (stop, mut stopping) = watch::channel(false);
     let serve = async {
         let Some(listener) = listener else { return shutdown.await };

@@ -1,6 +1,6 @@
 //! Starts the application's program with its own directory, environment, user and limits.
 
-use std::os::unix::fs::chown;
+use std::os::unix::fs::{chown, symlink};
 use std::path::PathBuf;
 use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
@@ -9,6 +9,7 @@ use std::{fs, io};
 use dujiang_api::bindings::Ports;
 use dujiang_api::instances::InstanceTemplate;
 use dujiang_service::files;
+use dujiang_service::process::sandbox;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::{Pid, geteuid, getpgrp, getpid};
 use tokio::process::{Child, Command};
@@ -19,10 +20,6 @@ use crate::context::Context;
 const STOP_TIMEOUT: Duration = Duration::from_secs(3);
 /// Processes and threads of one application on a host.
 const TASKS_MAX: u32 = 2_048;
-/// The first process of the program's namespaces. It hides the directory `$1` except for `$2`, and runs the remaining arguments
-/// in `$3`. When it exits, the kernel kills everything that the program has started.
-const INIT: &str = r#"cd "$2" && mount -t tmpfs -o mode=755 none "$1" && mkdir -p "$2" &&
-    mount --no-canonicalize --bind . "$2" && cd "$3" && shift 3 && "$@"; exit $?"#;
 
 /// Where and as whom the program runs.
 #[derive(Debug, Clone)]
@@ -35,7 +32,8 @@ pub struct Launch {
     pub sandbox: Option<Sandbox>,
 }
 
-/// The isolation of a program, which takes effect under root. Its working directory is emptied and gets the template's files.
+/// The isolation of a program, which takes effect under root. Its working directory is emptied and gets the template's files,
+/// or links to those of its release.
 #[derive(Debug, Clone)]
 pub struct Sandbox {
     /// The user and group ID.
@@ -102,21 +100,20 @@ fn isolated(
         fs::create_dir_all(files::parent(&workdir.join(path)))?;
         fs::write(workdir.join(path), text)?;
     }
+    if let Some(release) = &template.release {
+        for entry in fs::read_dir(release.dir(settings))? {
+            let entry = entry?;
+            symlink(entry.path(), workdir.join(entry.file_name()))?;
+        }
+    }
     // The application's variables, such as LD_PRELOAD, must not reach a process that is still root.
-    let mut command = Command::new("/usr/bin/setpriv");
-    command.env_clear().arg("--pdeathsig=KILL");
+    let mut command = sandbox::command();
     let mut limits = vec!["--core=0".to_owned()];
     limits.extend(template.memory_mib.map(|mib| format!("--data={}", u64::from(mib) << 20)));
     if geteuid().is_root() {
         chown(workdir, Some(*uid), Some(*uid))?;
-        let unshare =
-            ["/usr/bin/unshare", "--mount", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"];
-        if std::process::Command::new(unshare[0]).args(&unshare[1..]).arg("true").output()?.status.success() {
-            command
-                .args(unshare)
-                .args(["/bin/sh", "-c", INIT, "init"])
-                .args([data, settings, workdir])
-                .arg("/usr/bin/setpriv");
+        if sandbox::is_available() {
+            sandbox::enter_namespaces(&mut command, data, settings, workdir);
         } else {
             tracing::warn!(
                 "cannot create namespaces, so the application can read the platform's logs and other public files"
@@ -138,7 +135,7 @@ fn isolated(
         .env("LANG", "C.UTF-8")
         .env("HOME", workdir)
         .env("TMPDIR", workdir);
-    Ok(command)
+    Ok(command.into())
 }
 
 /// Sends SIGTERM to the program and its descendants, if they are in a process group that this process leads.

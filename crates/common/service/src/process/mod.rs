@@ -2,6 +2,7 @@
 
 mod handle;
 mod log;
+pub mod sandbox;
 mod supervisor;
 
 pub use handle::{ENV_RECORD, Exit, Priority, Process, ProcessError, Record, Spec};

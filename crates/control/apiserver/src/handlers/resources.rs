@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::extract::{Extension, Path, Query, State};
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use dujiang_access::Action;
 use dujiang_api::discovery::Discovery;
@@ -27,6 +27,9 @@ use crate::{codec, deletion, operations};
 const PAGE_MAX: usize = 500;
 /// Attempts of a write that races with a controller's status updates.
 const WRITE_ATTEMPTS: usize = 8;
+/// Bound the size of a response head.
+const WARNINGS_MAX: usize = 10;
+const WARNING_CHARS_MAX: usize = 400;
 
 #[derive(Debug, Deserialize, IntoParams)]
 #[serde(deny_unknown_fields)]
@@ -195,6 +198,7 @@ async fn write(
         let mut request = AdmissionRequest::load(app, caller, kind, name, input).await?;
         precondition.check(request.old.as_ref().map(|old| old.metadata.revision))?;
         admission::admit(app, &mut request).await?;
+        let warnings = warning_headers(&request.warnings);
         if request.needs_approval == Some(true) {
             let (kind, object) = (kind.info.plural.clone(), name.to_owned());
             let submitted = match input.cloned() {
@@ -205,7 +209,7 @@ async fn write(
                 None => operations::submit(app, caller, &Delete { kind, object }).await?,
             };
             let response = if dry_run { submitted.response } else { submitted.commit(app).await? };
-            return Ok((StatusCode::ACCEPTED, Json(response)).into_response());
+            return Ok((StatusCode::ACCEPTED, warnings, Json(response)).into_response());
         }
         let old = request.old.clone();
         let (mut new, txn) = request.into_txn()?;
@@ -215,13 +219,23 @@ async fn write(
                 result => new.metadata.revision = result?,
             }
         }
-        return Ok(match old {
+        let response = match old {
             None => resource_response(StatusCode::CREATED, &new),
             Some(_) if input.is_none() && deletion::is_complete(&new) => {
                 StatusCode::NO_CONTENT.into_response()
             }
             Some(_) => resource_response(StatusCode::OK, &new),
-        });
+        };
+        return Ok((warnings, response).into_response());
     }
     Err(ApiError::new(Code::RevisionConflict, format!("{} keeps changing; try again", kind.key(name))))
+}
+
+/// Encodes warnings as Kubernetes does (RFC 7234, section 5.5).
+fn warning_headers(warnings: &[String]) -> HeaderMap {
+    let values = warnings.iter().take(WARNINGS_MAX).filter_map(|text| {
+        let text: String = text.chars().filter(|it| !it.is_control()).take(WARNING_CHARS_MAX).collect();
+        HeaderValue::from_bytes(format!("299 - {}", Value::from(text)).as_bytes()).ok()
+    });
+    values.map(|value| (header::WARNING, value)).collect()
 }

@@ -103,12 +103,14 @@ pub struct Context {
     pub active: Vec<Operation>,
     /// A secret for the caller. On approval, the step first finds the requester's here.
     pub password_share: Option<String>,
+    /// During an undo, the operation's UID.
+    pub operation_uid: String,
     unit_lock: Option<WriteGuard>,
 }
 
 impl Context {
     pub(super) fn new(app: &App) -> Self {
-        Self { app: app.clone(), txn: Txn::new(), active: Vec::new(), password_share: None, unit_lock: None }
+        Self { app: app.clone(), txn: Txn::new(), active: Vec::new(), password_share: None, operation_uid: String::new(), unit_lock: None }
     }
 
     /// Reads a unit and blocks its controller until the step commits. At most one unit is locked at a time.
@@ -183,6 +185,7 @@ impl Workflows {
             name: step.name,
             timeout: step.timeout,
             irreversible: step.irreversible,
+            runs_while_paused: step.runs_while_paused,
         };
         let registration = Registration {
             workflow: Arc::new(PhantomData::<W>),

@@ -53,7 +53,7 @@ impl Workflow for FleetWorkflow {
     const EXECUTION: Execution = Execution::Background;
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
-    async fn admit(ctx: &mut Context, _: &Caller, params: &FleetOperation) -> ApiResult<Admission> {
+    async fn admit(ctx: &mut Context, caller: &Caller, params: &FleetOperation) -> ApiResult<Admission> {
         if !(1..=WAVE_SIZE_MAX).contains(&params.wave_size) {
             return Err(ApiError::invalid(format!(
                 "params.wave_size: must be between 1 and {WAVE_SIZE_MAX}"
@@ -68,7 +68,10 @@ impl Workflow for FleetWorkflow {
             FleetJob::Upgrade(version) => format!("upgrade to PostgreSQL {version}"),
             FleetJob::RollBack => "roll back the upgrade".to_owned(),
             FleetJob::Finalize => "finalize the upgrade".to_owned(),
-            FleetJob::Migrate(plan) => migrate::describe(&ctx.app, plan).await?,
+            FleetJob::Migrate(plan) => {
+                let summary = format!("{count} units: {}", migrate::describe(&ctx.app, plan).await?);
+                return Ok(Admission::new(summary).approval(migrate::approval(&ctx.app, caller).await?));
+            }
         };
         Ok(Admission::new(format!("{count} units: {summary}")).approval(change_approval(&ctx.app)))
     }

@@ -1,11 +1,14 @@
 //! The `migrate` workflow: applies an application's pending migrations to a unit, each in its own transaction.
 
+use std::time::Duration;
+
 use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::migration::{Migration, MigrationSetSpec};
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
 use dujiang_api::validation::join;
+use dujiang_apiserver::approval_required;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
@@ -18,12 +21,14 @@ use jiff::Timestamp;
 use serde_json::json;
 
 use super::steps::{
-    COPY_TIMEOUT_S, EXCLUSIVE, change_approval, check_exclusive, check_unlinked, stored, wait,
+    APPROVAL_TTL, COPY_TIMEOUT_S, EXCLUSIVE, change_approval, check_exclusive, check_unlinked, stored, wait,
 };
 use crate::agents::{self, Poll, rejected};
 
 /// Requests queue behind a waiting migration, and the SDK fails them after two seconds.
 const LOCK_TIMEOUT_MS_MAX: u32 = 10_000;
+/// How much of the SQL the evidence quotes. The audit log has all of it.
+const EXCERPT_CHARS: usize = 200;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) enum MigrateStep {
@@ -48,13 +53,13 @@ impl Workflow for MigrateWorkflow {
 
     async fn admit(
         ctx: &mut Context,
-        _: &Caller,
+        caller: &Caller,
         MigrateDatabase { database, plan }: &MigrateDatabase,
     ) -> ApiResult<Admission> {
         ctx.app.require::<UnitSpec>(database.as_str()).await?;
         check_exclusive(&ctx.app, database, EXCLUSIVE, None)?;
         let summary = format!("{database}: {}", describe(&ctx.app, plan).await?);
-        Ok(Admission::new(summary).approval(change_approval(&ctx.app)))
+        Ok(Admission::new(summary).approval(approval(&ctx.app, caller).await?))
     }
 
     async fn run(
@@ -79,6 +84,7 @@ impl Workflow for MigrateWorkflow {
             return Ok(wait(operation, format!("{database} is {}", unit.status.phase)).await);
         }
         let (version, sum) = (migration.version, checksum(&migration));
+        let excerpt: String = migration.sql.split_whitespace().flat_map(|word| word.chars().chain([' '])).take(EXCERPT_CHARS).collect();
         let command = Command::Migrate { migration, lock_timeout_ms: plan.lock_timeout_ms };
         let request = JobRequest { id: format!("{}/{version}", operation.name()), command };
         match agents::poll::<()>(app, &unit, &unit.status.home, &request).await? {
@@ -87,7 +93,7 @@ impl Workflow for MigrateWorkflow {
                 operation.status.result = Some(json!(remaining));
                 operation.status.log(
                     "applied",
-                    format!("migration {version}, SHA-256 {sum}"),
+                    format!("migration {version}, SHA-256 {sum}: {}", excerpt.trim_end()),
                     Timestamp::now(),
                 );
             }
@@ -96,6 +102,11 @@ impl Workflow for MigrateWorkflow {
         }
         Ok(Progress::Waiting)
     }
+}
+
+/// A migration can change any data, so it needs approval as soon as there is an approver.
+pub(super) async fn approval(app: &App, caller: &Caller) -> ApiResult<Option<Duration>> {
+    Ok(change_approval(app).or(approval_required(app, &caller.name).await?.then_some(APPROVAL_TTL)))
 }
 
 /// The migrations to which the plan refers.

@@ -157,10 +157,8 @@ impl TransferRequest for UpgradeDatabase {
             .map_err(|error| ApiError::invalid(format!("params.version: {error}")))?;
         let (running, version) = (running_major(app, source).await?, Some(self.version.as_str()));
         if running >= major {
-            let name = source.name();
-            return Err(rejected(format!(
-                "{name} runs PostgreSQL {running}; only `dujiang db upgrade rollback` leads to an earlier one"
-            )));
+            let remedy = if running > major { "; only `dujiang db upgrade rollback` leads to an earlier one" } else { "" };
+            return Err(rejected(format!("{} already runs PostgreSQL {running}{remedy}", source.name())));
         }
         let target = match upgrade_peer(app, source).await {
             // The upgrade was rolled back, and its unit still follows.
@@ -225,6 +223,10 @@ impl TransferRequest for SplitUnit {
         let mut names = candidates(self.into.as_ref(), |number| format!("{prefix}-{number}"));
         names.retain(|name| self.into.is_some() || !is_upgraded(name));
         let target = free_name(app, source, source.version(), names).await?;
+        if let Some(leftover) = app.cache().units.get(&target).filter(|it| self.home.is_some() && it.status.home != home) {
+            let at = &leftover.status.home;
+            return Err(rejected(format!("{target} remains from an earlier attempt, in {at}; move or delete it first")));
+        }
         Ok(Transfer {
             slots,
             kept,

@@ -37,6 +37,7 @@ impl Kind for ApplicationSpec {
     const SHORT_NAMES: &'static [&'static str] = &["app", "apps"];
     const COLUMNS: &'static [(&'static str, &'static str)] = &[
         ("Command", "/spec/command"),
+        ("Release", "/spec/release/name"),
         ("Data centers", "/spec/data_centers"),
         ("Instances", "/spec/instances"),
         ("Port", "/spec/port"),
@@ -81,6 +82,7 @@ impl Kind for ApplicationSpec {
             "spec.database",
             format!("another application has a unit named {name}"),
         );
+        errors.length("spec.owner", spec.owner.as_ref().map_or(1, String::len), 1..=128);
         validate_command(spec, errors);
         validate_sidecar_fields(spec, errors);
         errors.require(old.is_none_or(|old| old.spec.sdk == spec.sdk), "spec.sdk", "cannot change");
@@ -184,6 +186,7 @@ fn validate_sidecar_fields(spec: &ApplicationSpec, errors: &mut FieldErrors) {
     for (field, is_set) in [
         ("spec.files", !spec.files.is_empty()),
         ("spec.probe", spec.probe.is_some()),
+        ("spec.metrics", spec.metrics.is_some()),
         ("spec.memory_mib", spec.memory_mib.is_some() && spec.image.is_none()),
         ("spec.services", !spec.services.is_empty()),
         ("spec.cache", spec.cache.is_some()),
@@ -201,11 +204,9 @@ fn validate_sidecar_fields(spec: &ApplicationSpec, errors: &mut FieldErrors) {
         );
     }
     let is_path = |path: &String| path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic());
-    errors.require(
-        spec.probe.as_ref().is_none_or(is_path),
-        "spec.probe",
-        "must be a URL path, such as /health",
-    );
+    for (field, path) in [("spec.probe", &spec.probe), ("spec.metrics", &spec.metrics)] {
+        errors.require(path.as_ref().is_none_or(is_path), field, "must be a URL path, such as /health");
+    }
     errors.length("spec.services", spec.services.len(), 0..=ROUTES_MAX);
     errors.length("spec.jobs", spec.jobs.len(), 0..=ROUTES_MAX);
     for (index, job) in spec.jobs.iter().enumerate().take(ROUTES_MAX) {

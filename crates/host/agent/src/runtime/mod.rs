@@ -3,6 +3,7 @@
 mod caches;
 mod kubernetes;
 mod processes;
+mod releases;
 mod workloads;
 
 use std::collections::BTreeMap;
@@ -13,6 +14,7 @@ use dujiang_kubernetes::Workload;
 pub(crate) use self::caches::Caches;
 pub(crate) use self::kubernetes::Pods;
 pub(crate) use self::processes::Processes;
+pub(crate) use self::releases::Releases;
 pub(crate) use self::workloads::HostView;
 
 /// A way of running instances. `tests/e2e/runtime` is the conformance suite.

@@ -1,6 +1,7 @@
 //! The runtime that supervises instances as processes of this host.
 //!
-//! Each application has a directory `apps/NAME` with its credentials, its settings and a working directory per instance.
+//! Each application has a directory `apps/NAME` with its credentials, its settings its unpacked releases and a
+//! working directory per instance.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::{PermissionsExt as _, chown};
@@ -8,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use dujiang_api::bindings::BINDINGS_FILE;
+use dujiang_api::canary::ENV_SUPERVISED;
 use dujiang_api::instances::{ENV_TEMPLATE, InstanceTemplate};
 use dujiang_api::report::InstanceReport;
 use dujiang_kubernetes::{KEYRING_FILE, Workload};
@@ -16,7 +18,7 @@ use dujiang_service::process::Priority;
 use nix::unistd::geteuid;
 use serde_json::json;
 
-use super::{HostView, Runtime};
+use super::{HostView, Releases, Runtime};
 use crate::supervised::{DesiredProcess, ProcessSet};
 
 /// A user ID is this plus a port of the application, which is unique on a host. The range is above the default subordinate IDs.
@@ -25,34 +27,49 @@ pub(super) const UID_BASE: u32 = 500_000;
 #[derive(Debug)]
 pub(crate) struct Processes {
     instances: ProcessSet,
+    releases: Releases,
+    /// The instances that wait for their release.
+    waiting: BTreeMap<String, InstanceReport>,
 }
 
 impl Processes {
-    pub(crate) fn new(client: reqwest::Client) -> Self {
-        Self { instances: ProcessSet::new(client) }
+    pub(crate) fn new(client: reqwest::Client, releases: Releases) -> Self {
+        Self { instances: ProcessSet::new(client), releases, waiting: BTreeMap::new() }
     }
 }
 
 impl Runtime for Processes {
     async fn apply(&mut self, view: &HostView<'_>, workloads: Vec<Workload>) {
         let (root, mut desired) = (view.options.dir().join("apps"), Vec::new());
+        let mut releases = Vec::new();
+        self.waiting.clear();
         for workload in &workloads {
             let dir = root.join(workload.name.as_str());
             let can_start = !workload.credentials.is_empty()
                 && write_files(&dir, workload)
                     .inspect_err(|error| tracing::error!(path = %dir.display(), %error, "cannot write an application's files"))
                     .is_ok();
-            let numbers = workload.set.numbers(workload.application.spec.instances);
-            desired.extend(
-                numbers.map(|number| DesiredProcess { can_start, ..instance(view, workload, &dir, number) }),
-            );
+            let release = workload.template.release.as_ref().map(|release| (release, release.dir(&dir)));
+            let pending = release.as_ref().and_then(|(release, dir)| self.releases.ensure(release, dir).err());
+            releases.extend(release.map(|(_, dir)| dir));
+            for number in workload.set.numbers(workload.application.spec.instances) {
+                let process = DesiredProcess { can_start, ..instance(view, workload, &dir, number) };
+                match pending.clone() {
+                    Some(failure) => drop(self.waiting.insert(process.spec.name.clone(), waiting_report(&process, failure))),
+                    None => desired.push(process),
+                }
+            }
         }
         self.instances.apply(desired).await;
+        self.releases.retain(&releases);
         remove_others(&root, |name| workloads.iter().any(|workload| workload.name.as_str() == name));
+        for dir in workloads.iter().map(|workload| root.join(workload.name.as_str()).join("releases")) {
+            remove_others(&dir, |name| releases.contains(&dir.join(name).with_extension("")));
+        }
     }
 
     fn report(&self) -> BTreeMap<String, InstanceReport> {
-        self.instances.report()
+        self.instances.report().into_iter().chain(self.waiting.clone()).collect()
     }
 
     async fn stop(&mut self) {
@@ -60,7 +77,12 @@ impl Runtime for Processes {
     }
 }
 
-/// Removes the subdirectories of deleted applications.
+fn waiting_report(process: &DesiredProcess, failure: Option<String>) -> InstanceReport {
+    let (address, revision, note) = (process.address, process.revision, "downloading its release".to_owned());
+    InstanceReport { address, ready: false, pid: None, starts: 0, note, revision, failure, log_tail: Some(String::new()) }
+}
+
+/// Removes the subdirectories that are no longer needed.
 pub(super) fn remove_others(root: &Path, is_desired: impl Fn(&str) -> bool) {
     for entry in fs::read_dir(root).into_iter().flatten().flatten() {
         if !is_desired(&entry.file_name().to_string_lossy())
@@ -111,14 +133,15 @@ fn instance(view: &HostView<'_>, workload: &Workload, dir: &Path, number: u16) -
         format!("--listen={address}"),
         flag("identity", options.application_identity_file(&workload.name)),
     ];
-    let command = resolve_command(&template.command, &options.program);
+    let packaged = template.release.as_ref().map(|release| release.dir(dir).join(&template.command)).filter(|path| path.is_file());
+    let command = packaged.unwrap_or_else(|| resolve_command(&template.command, &options.program));
     let (program, env) = if workload.application.spec.sdk {
         args.extend([
             flag("units", options.dir().join("units.json")),
             flag("secret", dir.join(KEYRING_FILE)),
         ]);
         args.extend(template.args.iter().cloned());
-        (command, template.env.clone())
+        (command, template.env.clone().into_iter().chain([(ENV_SUPERVISED.to_owned(), "1".to_owned())]).collect::<BTreeMap<_, _>>())
     } else {
         args.insert(0, "sidecar".to_owned());
         args.extend([

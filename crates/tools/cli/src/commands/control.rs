@@ -8,6 +8,7 @@ use std::sync::Arc;
 use dujiang_api::DcId;
 use dujiang_api::protocol::Secret;
 use dujiang_apiserver::{Options, Trust};
+use dujiang_delivery::ArtifactStore;
 use dujiang_devcluster::data_dir::{ACCESS_FILE, OIDC_FILE, REDB_FILE};
 use dujiang_devcluster::{Failure, evidence_key, install};
 use dujiang_failover::Signing;
@@ -107,6 +108,8 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     dujiang_applications::register(&mut extensions);
     dujiang_databases::register(&mut extensions);
     dujiang_billing::register(&mut extensions);
+    let release_key = CaDirectory::of(context.data()).release_key().map_err(|e| Failure::because("cannot load the release key", &e))?;
+    dujiang_delivery::register(&mut extensions, ArtifactStore::new(context.data().join("artifacts"), release_key));
     context.block_on(async {
         dujiang_apiserver::serve(options, extensions)
             .await

@@ -59,7 +59,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     edit::print::<SecretSpec>(response, args.output)
 }
 
-fn read_value() -> io::Result<String> {
+pub(super) fn read_value() -> io::Result<String> {
     if io::stdin().is_terminal() {
         return rpassword::prompt_password("Value: ");
     }

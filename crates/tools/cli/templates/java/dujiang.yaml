@@ -1,4 +1,5 @@
 name: APPLICATION_NAME
+owner: APPLICATION_NAME-team  # whose scorecard it counts toward
 command: [java, -Xmx128m, -XX:+UseSerialGC, --class-path, /usr/share/java/postgresql.jar, App.java]
 files: [App.java]  # copied into each instance's working directory
 probe: /health

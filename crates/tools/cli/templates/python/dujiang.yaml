@@ -1,4 +1,5 @@
 name: APPLICATION_NAME
+owner: APPLICATION_NAME-team  # whose scorecard it counts toward
 command: [/usr/bin/python3, -u, app.py]
 files: [app.py]  # copied into each instance's working directory
 probe: /health

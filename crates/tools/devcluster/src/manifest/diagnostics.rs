@@ -1,13 +1,12 @@
 //! Maps validation errors from field paths to YAML source positions and renders them as snippets.
 
-use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use annotate_snippets::{AnnotationKind, Level, Renderer, Snippet};
 use dujiang_api::FieldError;
+use dujiang_yaml::Positions;
 use serde::Serialize;
-use serde_saphyr::granit_parser::{Event, Parser, Span};
 
 use crate::failure::Failure;
 
@@ -38,15 +37,8 @@ pub struct InvalidManifest {
 impl InvalidManifest {
     /// Locates each error at its field or, if the field is absent, at its closest ancestor.
     pub(super) fn new(file: &Path, source: &str, errors: Vec<FieldError>) -> Self {
-        let mut spans = BTreeMap::new();
-        let mut events = Parser::new_from_str(source).map_while(Result::ok);
-        index_node(&mut events, "", &mut spans);
-        let locate = |FieldError { field, message }| {
-            let ancestors = field.rmatch_indices(['.', '[']).map(|(end, _)| &field[..end]);
-            let span =
-                [field.as_str()].into_iter().chain(ancestors).chain([""]).find_map(|path| spans.get(path));
-            diagnostic(source, span.cloned().unwrap_or_default(), field, message)
-        };
+        let positions = Positions::of_documents(source).into_iter().next().unwrap_or_default();
+        let locate = |FieldError { field, message }| diagnostic(source, positions.range(&field), field, message);
         let mut errors: Vec<_> = errors.into_iter().map(locate).collect();
         errors.sort();
         errors.dedup();
@@ -81,39 +73,4 @@ fn diagnostic(source: &str, span: Range<usize>, field: String, message: String) 
     let lines = source.get(..span.start).unwrap_or_default().rsplit('\n');
     let column = lines.clone().next().unwrap_or_default().chars().count() + 1;
     Diagnostic { line: lines.count(), column, field, message, bytes: (span.start, span.end) }
-}
-
-/// Consumes one YAML node and records the byte range of every path in it; a mapping entry is located at its key.
-/// Returns the text of a scalar, an empty string for other nodes, and `None` at the end of a collection.
-fn index_node<'a>(
-    events: &mut impl Iterator<Item = (Event<'a>, Span)>,
-    path: &str,
-    spans: &mut BTreeMap<String, Range<usize>>,
-) -> Option<(String, Range<usize>)> {
-    let (mut text, range) = (String::new(), |span: Span| span.byte_range().unwrap_or_default());
-    let span = loop {
-        let (event, span) = events.next()?;
-        match event {
-            Event::Scalar(value, ..) => text = value.into_owned(),
-            Event::Alias(_) => {}
-            Event::SequenceStart(..) => {
-                let mut index = 0;
-                while index_node(events, &format!("{path}[{index}]"), spans).is_some() {
-                    index += 1;
-                }
-            }
-            Event::MappingStart(..) => {
-                while let Some((key, key_range)) = index_node(events, path, &mut BTreeMap::new()) {
-                    let child = if path.is_empty() { key } else { format!("{path}.{key}") };
-                    index_node(events, &child, spans);
-                    spans.insert(child, key_range);
-                }
-            }
-            Event::SequenceEnd | Event::MappingEnd => return None,
-            _ => continue,
-        }
-        break span;
-    };
-    spans.insert(path.to_owned(), range(span));
-    Some((text, range(span)))
 }

@@ -19,6 +19,7 @@ use dujiang_api::validation::{decode, join};
 use dujiang_api::{DcId, Document, DynKind, FieldError, Kind, ResourceSet};
 use dujiang_iaas::kinds;
 use dujiang_pki::IssuancePolicy;
+use dujiang_yaml::stringify_numbers;
 use jiff::Timestamp;
 use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
@@ -223,17 +224,5 @@ impl Loader {
 
     fn decode<T: DeserializeOwned>(&mut self, path: &str, value: &Value) -> Option<T> {
         decode(path, value).map_err(|error| self.checker.errors.push(error)).ok()
-    }
-}
-
-/// Accepts unquoted numbers where the API expects strings, as in `args: [--workers, 4]`.
-fn stringify_numbers(value: Value) -> Value {
-    match value {
-        Value::Number(number) => number.to_string().into(),
-        Value::Array(items) => items.into_iter().map(stringify_numbers).collect(),
-        Value::Object(fields) => {
-            fields.into_iter().map(|(name, value)| (name, stringify_numbers(value))).collect()
-        }
-        other => other,
     }
 }

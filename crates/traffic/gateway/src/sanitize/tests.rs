@@ -143,7 +143,7 @@ proptest! {
     fn values_cannot_inject_headers(value in "[\\x20-\\x7e\\u{80}-\\u{ff}]{0,40}") {
         let parts = parts("GET", "/", &[("host", "h"), ("x-any", &value), ("x-forwarded-for", &value)]);
         let mut out = Vec::new();
-        ValidRequest::new(&parts).ok().unwrap().write(&mut out, &client(), &trace(&parts));
+        ValidRequest::new(&parts).ok().unwrap().write(&mut out, &client(), &trace(&parts), None);
         let lines = out.split(|b| *b == b'\n').count();
         prop_assert_eq!(lines, 6);
     }

@@ -60,8 +60,8 @@ pub(crate) async fn relay_outbox(
                 .iter()
                 .position(|(old, _)| *old == primary)
                 .map(|index| previous.swap_remove(index).1);
-            // A revision that has never been ready must not take jobs.
-            if session.is_none() && !upstream.is_ready().await {
+            // Neither a canary nor a revision that has never been ready takes jobs.
+            if session.is_none() && !(upstream.is_stable() && upstream.is_ready().await) {
                 continue;
             }
             let worker = Worker { context, upstream, primary: &primary };

@@ -7,10 +7,10 @@ use dujiang_api::database_access::DatabaseCredentialsRequest;
 use dujiang_client::Client;
 use dujiang_devcluster::Failure;
 use dujiang_pki::{Bundle, Identity, SigningRequest};
+use dujiang_release::project::Project;
 use dujiang_sidecar::{Launch, Options};
 use serde_json::json;
 
-use super::project::Project;
 use crate::commands::sidecar;
 use crate::output;
 
@@ -39,7 +39,7 @@ pub(super) async fn run(client: &Client, project: &Project, dir: &Path) -> Resul
         listen: None,
         identity: Identity::from_bundle(&bundle).map_err(failed)?,
         bindings: settings.path().join(BINDINGS_FILE),
-        template: project.template()?,
+        template: project.template(),
         launch: Some(Launch { workdir: dir.to_owned(), settings: settings.path().to_owned(), sandbox: None }),
     };
     let announce = |port| drop(output::line(format_args!("listening on http://127.0.0.1:{port}")));

@@ -1,7 +1,7 @@
 //! `dujiang app`: creates, deploys, runs and scales applications.
 
 mod local;
-mod project;
+pub(super) mod project;
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -12,10 +12,11 @@ use dujiang_api::unit::{Phase, UnitSpec};
 use dujiang_api::{AppId, ConditionStatus, Resource};
 use dujiang_client::Client;
 use dujiang_devcluster::{Failure, parse_duration};
+use dujiang_release::project::{PROJECT_FILE, Project, initial_spec, with_fields};
 use serde_json::{Value, json};
 use tokio::time::{sleep, timeout};
 
-use self::project::{PROJECT_FILE, Project, Template};
+use self::project::Template;
 use super::{apply, log_search};
 use crate::context::Context;
 use crate::edit::{self, edit, existing};
@@ -24,9 +25,6 @@ use crate::progress::Progress;
 use crate::provision::awaits_approval;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// New applications get the first of these ports that is far enough from those of the others.
-const PORTS: std::ops::Range<u16> = 9_100..15_000;
-const PORT_SPACING: u16 = 100;
 
 /// Create, deploy or scale an application
 #[derive(Debug, clap::Args)]
@@ -115,7 +113,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
             output::line(format_args!("created {name}/; next: dujiang app deploy {name}"))
         }
         Command::Deploy { dir, options } => {
-            let (project, client) = (Project::read(dir)?, context.client()?);
+            let (project, client) = (project::read(dir)?, context.client()?);
             context.block_on(async {
                 let response = deploy(&client, &project, dir).await?;
                 if awaits_approval(&response) {
@@ -124,7 +122,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 follow_rollout(&client, &project.name, options).await
             })
         }
-        Command::Run { dir } => context.block_on(local::run(&context.client()?, &Project::read(dir)?, dir)),
+        Command::Run { dir } => context.block_on(local::run(&context.client()?, &project::read(dir)?, dir)),
         Command::Logs { name, follow, lines, output } => {
             log_search::run(&[("process", Some(name.to_string()))], *lines, *follow, *output, context)
         }
@@ -141,7 +139,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
 
 /// Deploys a project unless its application exists, and applies the other YAML files of its directory. Returns its URLs.
 pub(super) async fn install(client: &Client, dir: &Path) -> Result<Vec<String>, Failure> {
-    let project = Project::read(dir)?;
+    let project = project::read(dir)?;
     if client.resources::<ApplicationSpec>().get_opt(project.name.as_str()).await?.is_none() {
         deploy(client, &project, dir).await?;
         let files =
@@ -159,16 +157,12 @@ pub(super) async fn install(client: &Client, dir: &Path) -> Result<Vec<String>, 
 async fn deploy(client: &Client, project: &Project, dir: &Path) -> Result<Value, Failure> {
     let data_centers = client.resources::<DataCenterSpec>().list(None).await?;
     let data_centers: Vec<_> = data_centers.iter().map(Resource::name).collect();
-    let mut port = free_port(client).await?;
+    let (mut port, fields) = (free_port(client).await?, project::fields(project, dir)?);
     loop {
         let result = edit::<ApplicationSpec>(client, project.name.as_str(), |old| {
-            let mut spec = old.map_or_else(
-                || json!({"port": port, "instances": 1, "data_centers": data_centers}),
-                |old| json!(old.spec),
-            );
-            project.apply_to(dir, &mut spec)?;
-            serde_json::from_value(spec)
-                .map_err(|_| Failure::failed("no port is free for another application"))
+            let base = old.map(|old| json!(old.spec)).or_else(|| Some(initial_spec(port?, &data_centers)));
+            let base = base.ok_or_else(|| Failure::failed("no port is free for another application"))?;
+            serde_json::from_value(with_fields(base, &fields)).map_err(|error| Failure::because("invalid project", &error))
         });
         let result = result.await;
         // A concurrent deployment may have taken the port.
@@ -179,10 +173,7 @@ async fn deploy(client: &Client, project: &Project, dir: &Path) -> Result<Value,
 }
 
 async fn free_port(client: &Client) -> Result<Option<u16>, Failure> {
-    let applications = client.resources::<ApplicationSpec>().list(None).await?;
-    let is_free =
-        |port: &u16| applications.iter().all(|other| other.spec.port.abs_diff(*port) >= PORT_SPACING);
-    Ok(PORTS.step_by(PORT_SPACING.into()).find(is_free))
+    Ok(dujiang_release::project::free_port(&client.resources::<ApplicationSpec>().list(None).await?))
 }
 
 async fn follow_rollout(client: &Client, name: &AppId, options: &RolloutOptions) -> Result<(), Failure> {

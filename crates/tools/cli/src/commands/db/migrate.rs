@@ -60,13 +60,12 @@ fn read_migrations(dir: &Path) -> Result<Vec<Migration>, Failure> {
             continue;
         }
         let name = path.file_stem().unwrap_or_default().to_string_lossy();
-        let version = name.split(['_', '-']).next().and_then(|number| number.parse().ok());
         let unnumbered = || {
             Failure::rejected(format!("{} has no version", path.display()))
                 .hint("name it like 001_tables.sql")
         };
         let sql = std::fs::read_to_string(&path).map_err(Failure::file("read", &path))?;
-        migrations.push(Migration { version: version.ok_or_else(unnumbered)?, sql });
+        migrations.push(Migration::from_file(&name, sql).ok_or_else(unnumbered)?);
     }
     if migrations.is_empty() {
         return Err(Failure::rejected(format!("{} contains no .sql file", dir.display())));

@@ -1,0 +1,49 @@
+//! Counts the test cases in `JUnit` XML reports.
+
+use dujiang_release::release::TestSummary;
+use quick_xml::Reader;
+use quick_xml::events::Event;
+
+/// Adds a report's test cases to `summary`. Fails if it is malformed, truncated or has none.
+pub fn summarize_tests(xml: &str, summary: &mut TestSummary) -> Result<(), String> {
+    let (mut reader, mut depth, mut cases) = (Reader::from_str(xml), 0_usize, Vec::new());
+    reader.config_mut().expand_empty_elements = true;
+    loop {
+        match reader.read_event().map_err(|error| format!("invalid XML: {error}"))? {
+            Event::Start(element) => {
+                depth += 1;
+                match (element.local_name().into_inner(), cases.last_mut()) {
+                    ("testcase", _) => cases.push("passed"),
+                    ("failure" | "error", Some(outcome)) => *outcome = "failed",
+                    ("failure" | "error", None) => cases.push("failed"),
+                    ("skipped", Some(outcome @ &mut "passed")) => *outcome = "skipped",
+                    _ => {}
+                }
+            }
+            Event::End(_) => depth = depth.saturating_sub(1),
+            Event::Eof if depth > 0 || cases.is_empty() => return Err("the report is truncated or has no test case".to_owned()),
+            Event::Eof => break,
+            _ => {}
+        }
+    }
+    for (outcome, count) in [("passed", &mut summary.passed), ("failed", &mut summary.failed), ("skipped", &mut summary.skipped)] {
+        *count += cases.iter().map(|it| u32::from(*it == outcome)).sum::<u32>();
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn counts_cases_and_rejects_incomplete_reports() {
+        let xml = "<testsuite failures='0'><testcase/><testcase><error/></testcase><testcase><skipped/></testcase></testsuite>";
+        let mut summary = TestSummary::default();
+        summarize_tests(xml, &mut summary).unwrap();
+        assert_eq!(summary, TestSummary { passed: 1, failed: 1, skipped: 1 });
+        for invalid in ["", "ok", "<testsuite/>", "<testsuite><testcase/>", "<a><testcase></a>"] {
+            assert!(summarize_tests(invalid, &mut summary).is_err(), "{invalid}");
+        }
+    }
+}

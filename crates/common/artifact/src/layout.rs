@@ -1,0 +1,110 @@
+//! Stores a package as an image in an OCI image layout, with a signature in cosign's "simple signing" format.
+
+use std::fs::{self, File};
+use std::path::{Path, PathBuf};
+
+use data_encoding::BASE64;
+use dujiang_pki::ReleaseKey;
+use dujiang_release::release::Provenance;
+use serde_json::{Value, json};
+
+use crate::digest::{file_error, sha256, sha256_of_file};
+
+/// The names of the image and of its signature within a layout.
+pub(crate) const REFS: [&str; 2] = ["release", "signature"];
+const MANIFEST_TYPE: &str = "application/vnd.oci.image.manifest.v1+json";
+const REF_NAME: &str = "org.opencontainers.image.ref.name";
+const SIGNATURE: &str = "dev.cosignproject.cosign/signature";
+
+/// A directory with one release.
+#[derive(Debug, Clone)]
+pub struct Layout(pub PathBuf);
+
+/// The digests of a stored release.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SignedImage {
+    /// Of its manifest: `sha256:HEX`.
+    pub digest: String,
+    /// Of its package, in hexadecimal.
+    pub package_sha256: String,
+}
+
+impl Layout {
+    /// The path of a blob, by its SHA-256 in hexadecimal.
+    pub fn blob(&self, sha256: &str) -> PathBuf {
+        self.0.join("blobs/sha256").join(sha256.replace(['/', '.'], ""))
+    }
+
+    fn write(path: &Path, content: &str) -> Result<(), String> {
+        fs::write(path, content).and_then(|()| File::open(path)?.sync_all()).map_err(file_error("write", path))
+    }
+
+    /// Stores a JSON blob, and returns its descriptor.
+    fn add(&self, media_type: &str, content: &Value) -> Result<Value, String> {
+        let (text, hash) = (content.to_string(), sha256(content.to_string().as_bytes()));
+        Self::write(&self.blob(&hash), &text)?;
+        Ok(json!({"mediaType": media_type, "digest": format!("sha256:{hash}"), "size": text.len()}))
+    }
+
+    fn add_image(&self, layer: &Value, annotations: &Value) -> Result<Value, String> {
+        let architecture = if cfg!(target_arch = "aarch64") { "arm64" } else { "amd64" };
+        let config = json!({"architecture": architecture, "os": "linux", "config": {"Labels": annotations},
+            "rootfs": {"type": "layers", "diff_ids": [layer["digest"]]}});
+        let config = self.add("application/vnd.oci.image.config.v1+json", &config)?;
+        self.add(MANIFEST_TYPE, &json!({"schemaVersion": 2, "mediaType": MANIFEST_TYPE, "config": config, "layers": [layer], "annotations": annotations}))
+    }
+
+    /// Creates the layout, and moves `package` into it. `creator` must be unique, so that no two releases share a digest.
+    pub fn create(&self, package: &Path, (pipeline, creator): (&str, &str), provenance: &Provenance, key: &ReleaseKey) -> Result<SignedImage, String> {
+        let package_sha256 = sha256_of_file(package)?;
+        let blob = self.blob(&package_sha256);
+        let stored = fs::create_dir_all(self.blob("")).and_then(|()| fs::rename(package, &blob)).and_then(|()| File::open(&blob));
+        let size = stored.and_then(|file| file.sync_all().and(file.metadata())).map_err(file_error("write", &blob))?.len();
+        let layer = json!({"mediaType": "application/vnd.oci.image.layer.v1.tar", "digest": format!("sha256:{package_sha256}"), "size": size});
+        let annotations = json!({"org.opencontainers.image.title": pipeline, "org.opencontainers.image.revision": provenance.commit,
+            "org.opencontainers.image.authors": creator});
+        let mut image = self.add_image(&layer, &annotations)?;
+        let digest = image["digest"].as_str().unwrap_or_default().to_owned();
+        let claim = json!({"critical": {"identity": {"docker-reference": pipeline}, "image": {"docker-manifest-digest": digest},
+            "type": "cosign container image signature"}, "optional": null});
+        let mut payload = self.add("application/vnd.dev.cosign.simplesigning.v1+json", &claim)?;
+        payload["annotations"] = json!({SIGNATURE: BASE64.encode(&key.sign(claim.to_string().as_bytes()).map_err(|error| error.to_string())?)});
+        let mut signature = self.add_image(&payload, &json!({}))?;
+        // `cosign verify --local-image` finds both by their kind.
+        image["annotations"] = json!({REF_NAME: REFS[0], "kind": "dev.cosignproject.cosign/image"});
+        signature["annotations"] = json!({REF_NAME: REFS[1], "kind": "dev.cosignproject.cosign/sigs"});
+        Self::write(&self.0.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#)?;
+        Self::write(&self.0.join("index.json"), &json!({"schemaVersion": 2, "manifests": [image, signature]}).to_string())?;
+        Ok(SignedImage { digest, package_sha256 })
+    }
+
+    /// Reads a blob that must match its digest.
+    fn read(&self, digest: &Value) -> Option<(Vec<u8>, Value)> {
+        let hash = digest.as_str()?.strip_prefix("sha256:")?;
+        let bytes = fs::read(self.blob(hash)).ok().filter(|bytes| sha256(bytes) == hash)?;
+        serde_json::from_slice(&bytes).ok().map(|value| (bytes, value))
+    }
+
+    /// The digest that the key has signed.
+    fn signed_digest(&self, key: &ReleaseKey) -> Option<Value> {
+        let index: Value = serde_json::from_slice(&fs::read(self.0.join("index.json")).ok()?).ok()?;
+        let descriptor = index["manifests"].as_array()?.iter().find(|it| it["annotations"][REF_NAME] == REFS[1])?;
+        let layer = &self.read(&descriptor["digest"])?.1["layers"][0];
+        let ((bytes, claim), signature) = (self.read(&layer["digest"])?, BASE64.decode(layer["annotations"][SIGNATURE].as_str()?.as_bytes()).ok()?);
+        key.verify(&bytes, &signature).then(|| claim["critical"]["image"]["docker-manifest-digest"].clone())
+    }
+
+    /// Verifies the chain from the signature to the package, and returns the package's path.
+    pub fn verify(&self, image: &SignedImage, key: &ReleaseKey) -> Result<PathBuf, String> {
+        let digest = json!(image.digest);
+        let (_, manifest) = self.read(&digest).ok_or("its manifest is missing or was altered")?;
+        if self.signed_digest(key) != Some(digest) {
+            return Err("it has no valid signature of this platform".to_owned());
+        }
+        let (package, expected) = (self.blob(&image.package_sha256), format!("sha256:{}", image.package_sha256));
+        if manifest["layers"][0]["digest"] != expected || sha256_of_file(&package)? != image.package_sha256 {
+            return Err("its package was altered".to_owned());
+        }
+        Ok(package)
+    }
+}

@@ -1,0 +1,16 @@
+//! Release artifacts: a tar package with a project's files and metadata, stored as a signed OCI image.
+//!
+//! Errors are messages for the user, with the file and the cause.
+
+mod digest;
+mod junit;
+mod layout;
+mod metadata;
+mod package;
+pub mod registry;
+
+pub use digest::sha256_of_file;
+pub use junit::summarize_tests;
+pub use layout::{Layout, SignedImage};
+pub use metadata::{BuildOutputs, Metadata};
+pub use package::{PACKAGE_BYTES_MAX, pack, read_metadata, unpack};

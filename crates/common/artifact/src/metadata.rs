@@ -1,0 +1,130 @@
+//! The files that describe a release: its project, provenance, migrations, OpenAPI document, SBOM and test reports.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use dujiang_api::migration::Migration;
+use dujiang_release::project::{PROJECT_FILE, Project};
+use dujiang_release::release::{Provenance, TestSummary, is_commit};
+use serde_json::{Value, json};
+
+use crate::digest::{file_error, sha256_of_file};
+use crate::junit::summarize_tests;
+use crate::package::list_files;
+
+const PROVENANCE_FILE: &str = "provenance.json";
+const SBOM_FILE: &str = "sbom.cdx.json";
+const OPENAPI_FILES: [&str; 3] = ["openapi.json", "openapi.yaml", "openapi.yml"];
+/// The files of a project with an image, which Kubernetes gets as text.
+const INLINE_FILES: &str = "files.json";
+const MIGRATIONS: &str = "migrations/";
+const TESTS: &str = "tests/";
+
+/// What a build has produced besides the project's files.
+#[derive(Debug, Clone)]
+pub struct BuildOutputs {
+    /// The commit and the image.
+    pub provenance: Provenance,
+    /// `JUnit` reports.
+    pub junit: Vec<PathBuf>,
+    /// An SBOM in `CycloneDX` JSON.
+    pub sbom: Option<PathBuf>,
+}
+
+/// Text files by path.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Metadata(pub BTreeMap<String, String>);
+
+impl Metadata {
+    /// Gathers the metadata of the project in `dir`. Without an SBOM, it generates one of the packaged files.
+    pub fn collect(dir: &Path, project: &Project, outputs: &BuildOutputs) -> Result<Self, String> {
+        let read = |path: &Path| fs::read_to_string(path).map_err(file_error("read", path));
+        let mut names = vec![PROJECT_FILE.to_owned()];
+        names.extend(OPENAPI_FILES.iter().filter(|name| dir.join(name).exists()).map(ToString::to_string));
+        let migrations = fs::read_dir(dir.join(MIGRATIONS)).into_iter().flatten().flatten().map(|entry| PathBuf::from(entry.file_name()));
+        names.extend(migrations.filter(|name| name.extension().is_some_and(|it| it == "sql")).map(|name| format!("{MIGRATIONS}{}", name.display())));
+        let mut files = BTreeMap::from([(PROVENANCE_FILE.to_owned(), json!(outputs.provenance).to_string())]);
+        for name in names {
+            files.insert(name.clone(), read(&dir.join(name))?);
+        }
+        for (index, path) in outputs.junit.iter().enumerate() {
+            files.insert(format!("{TESTS}{index}.xml"), read(path)?);
+        }
+        let packaged = list_files(dir, project)?;
+        if project.image.is_some() {
+            let inline: Result<BTreeMap<_, _>, _> = packaged.iter().map(|name| read(&dir.join(name)).map(|text| (name, text))).collect();
+            files.insert(INLINE_FILES.to_owned(), json!(inline?).to_string());
+        }
+        let component = |name: &String| {
+            sha256_of_file(&dir.join(name)).map(|hash| json!({"type": "file", "name": name, "hashes": [{"alg": "SHA-256", "content": hash}]}))
+        };
+        let generate = || {
+            let components: Value = packaged.iter().map(component).collect::<Result<_, _>>()?;
+            Ok(json!({"bomFormat": "CycloneDX", "specVersion": "1.6", "version": 1, "components": components}).to_string())
+        };
+        files.insert(SBOM_FILE.to_owned(), outputs.sbom.as_deref().map_or_else(generate, read)?);
+        Ok(Self(files))
+    }
+
+    fn file(&self, name: &str) -> Result<&str, String> {
+        self.0.get(name).map(String::as_str).ok_or_else(|| format!("the package lacks {name}"))
+    }
+
+    /// The project, with its image pinned to the built one.
+    pub fn project(&self) -> Result<Project, String> {
+        let mut project = Project::parse(self.file(PROJECT_FILE)?).map_err(|(_, cause)| format!("{PROJECT_FILE}: {cause}"))?;
+        if project.image.is_some() {
+            let image = self.provenance()?.image.or(project.image).filter(|image| image.rsplit_once("@sha256:").is_some_and(|(_, hash)| is_commit(hash)));
+            project.image = Some(image.ok_or("a release needs the digest of its image; set pipeline.image_digest, or pass --image NAME@sha256:…")?);
+        }
+        Ok(project)
+    }
+
+    /// The commit and the image.
+    pub fn provenance(&self) -> Result<Provenance, String> {
+        let provenance: Provenance = serde_json::from_str(self.file(PROVENANCE_FILE)?).map_err(|error| format!("{PROVENANCE_FILE}: {error}"))?;
+        if is_commit(&provenance.commit) { Ok(provenance) } else { Err(format!("{PROVENANCE_FILE}: the commit is not a full hash")) }
+    }
+
+    /// The text files of a project that has an image.
+    pub fn inline_files(&self) -> BTreeMap<String, String> {
+        self.0.get(INLINE_FILES).and_then(|text| serde_json::from_str(text).ok()).unwrap_or_default()
+    }
+
+    /// The migrations, in order.
+    pub fn migrations(&self) -> Result<Vec<Migration>, String> {
+        let parse = |(path, sql): (&String, &String)| {
+            let unnumbered = || format!("{path} has no version; name it like 001_tables.sql");
+            Some(Migration::from_file(path.strip_prefix(MIGRATIONS)?, sql.clone()).ok_or_else(unnumbered))
+        };
+        let mut migrations: Vec<Migration> = self.0.iter().filter_map(parse).collect::<Result<_, _>>()?;
+        migrations.sort_by_key(|migration| migration.version);
+        Ok(migrations)
+    }
+
+    /// The sum of all test reports.
+    pub fn tests(&self) -> Result<TestSummary, String> {
+        let mut summary = TestSummary::default();
+        for (path, xml) in self.0.iter().filter(|(path, _)| path.starts_with(TESTS)) {
+            summarize_tests(xml, &mut summary).map_err(|cause| format!("{path}: {cause}"))?;
+        }
+        Ok(summary)
+    }
+
+    /// The SBOM's file name and text.
+    pub fn sbom(&self) -> Result<(String, String), String> {
+        Ok((SBOM_FILE.to_owned(), self.file(SBOM_FILE)?.to_owned()))
+    }
+
+    /// The number of top-level components in the SBOM.
+    pub fn components(&self) -> Result<usize, String> {
+        let sbom: Value = serde_json::from_str(self.file(SBOM_FILE)?).map_err(|error| format!("{SBOM_FILE}: {error}"))?;
+        Ok(sbom["components"].as_array().map_or(0, Vec::len))
+    }
+
+    /// The text of the OpenAPI document.
+    pub fn openapi(&self) -> Option<String> {
+        OPENAPI_FILES.iter().find_map(|name| self.0.get(*name)).cloned()
+    }
+}

@@ -1,0 +1,121 @@
+//! The package of a release: a reproducible tar archive of regular files, with the metadata in `.dujiang/`.
+
+use std::collections::BTreeSet;
+use std::fs::{self, File, OpenOptions, Permissions};
+use std::io::{self, Read, Write};
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+
+use dujiang_release::project::{Project, is_inside};
+use tar::{Archive, Builder, Entry, Header};
+
+use crate::digest::file_error;
+use crate::metadata::Metadata;
+
+/// The largest package.
+pub const PACKAGE_BYTES_MAX: u64 = 1 << 30;
+const METADATA_BYTES_MAX: u64 = 32 << 20;
+const FILES_MAX: usize = 100_000;
+const METADATA_DIR: &str = ".dujiang/";
+
+/// The paths of the project's `files`, with directories expanded and links followed.
+pub(crate) fn list_files(dir: &Path, project: &Project) -> Result<BTreeSet<String>, String> {
+    let (mut files, mut pending) = (BTreeSet::new(), project.files.clone());
+    while let Some(name) = pending.pop() {
+        let path = dir.join(&name);
+        let metadata = fs::metadata(&path).map_err(file_error("read", &path))?;
+        if metadata.is_dir() {
+            for entry in fs::read_dir(&path).map_err(file_error("list", &path))? {
+                pending.push(format!("{name}/{}", entry.map_err(file_error("list", &path))?.file_name().display()));
+            }
+        } else if !metadata.is_file() || name.starts_with(METADATA_DIR) || files.len() >= FILES_MAX {
+            return Err(format!("{name}: a package has at most {FILES_MAX} regular files, outside {METADATA_DIR}"));
+        } else {
+            files.insert(name);
+        }
+    }
+    Ok(files)
+}
+
+fn mode(original: u32) -> u32 {
+    if original & 0o100 == 0 { 0o644 } else { 0o755 }
+}
+
+/// Writes the package of the project in `dir`.
+pub fn pack(dir: &Path, project: &Project, metadata: &Metadata, output: impl Write) -> Result<(), String> {
+    let mut builder = Builder::new(io::BufWriter::new(output));
+    let mut append = |name: &str, size: u64, mode: u32, content: &mut dyn Read| {
+        let mut header = Header::new_gnu();
+        header.set_size(size);
+        header.set_mode(mode);
+        header.set_uid(0);
+        header.set_gid(0);
+        builder.append_data(&mut header, name, content.take(size)).map_err(file_error("pack", name.as_ref()))
+    };
+    for (name, text) in &metadata.0 {
+        append(&format!("{METADATA_DIR}{name}"), text.len() as u64, 0o644, &mut text.as_bytes())?;
+    }
+    let mut total = 0;
+    for name in list_files(dir, project)? {
+        let path = dir.join(&name);
+        let (mut file, info) = File::open(&path).and_then(|file| file.metadata().map(|info| (file, info))).map_err(file_error("read", &path))?;
+        total += info.len();
+        if total > PACKAGE_BYTES_MAX {
+            return Err("the files exceed 1 GiB".to_owned());
+        }
+        append(&name, info.len(), mode(info.permissions().mode()), &mut file)?;
+    }
+    builder.into_inner().and_then(|mut output| output.flush()).map_err(|error| format!("cannot write the package: {error}"))
+}
+
+/// Visits the files of an untrusted package. Fails at a link, a device, a repeated path or one that leaves the directory.
+fn visit(package: &Path, mut visitor: impl FnMut(String, &mut Entry<'_, File>) -> io::Result<()>) -> Result<(), String> {
+    let mut visit_all = || {
+        let (mut archive, mut seen) = (Archive::new(File::open(package)?), BTreeSet::new());
+        for entry in archive.entries_with_seek()? {
+            let mut entry = entry?;
+            let name = String::from_utf8(entry.path_bytes().into_owned()).map_err(io::Error::other)?;
+            if !entry.header().entry_type().is_file() || !is_inside(&name) || name.len() > 1_024 || !seen.insert(name.clone()) {
+                return Err(io::Error::other(format!("{name:?} is not a regular file with a relative path of its own")));
+            }
+            visitor(name, &mut entry)?;
+        }
+        Ok(())
+    };
+    visit_all().map_err(|error: io::Error| format!("invalid package: {error}"))
+}
+
+/// Validates a package's entries, and reads its metadata.
+pub fn read_metadata(package: &Path) -> Result<Metadata, String> {
+    let (mut metadata, mut total) = (Metadata::default(), 0_u64);
+    visit(package, |name, entry| {
+        let Some(name) = name.strip_prefix(METADATA_DIR) else { return Ok(()) };
+        total = total.saturating_add(entry.size());
+        if total > METADATA_BYTES_MAX {
+            return Err(io::Error::other("the metadata exceeds 32 MiB"));
+        }
+        metadata.0.insert(name.to_owned(), io::read_to_string(entry)?);
+        Ok(())
+    })?;
+    Ok(metadata)
+}
+
+/// Durably extracts the project's files into a new directory that everyone can read.
+pub fn unpack(package: &Path, dir: &Path) -> Result<(), String> {
+    let create_dir = |path: &Path| {
+        fs::create_dir_all(path)?;
+        path.ancestors().take_while(|it| it.starts_with(dir)).try_for_each(|it| fs::set_permissions(it, Permissions::from_mode(0o755)))
+    };
+    create_dir(dir).map_err(file_error("create", dir))?;
+    visit(package, |name, entry| {
+        if name.starts_with(METADATA_DIR) {
+            return Ok(());
+        }
+        let path = dir.join(name);
+        create_dir(path.parent().unwrap_or(dir))?;
+        let mut file = OpenOptions::new().write(true).create_new(true).open(path)?;
+        io::copy(entry, &mut file)?;
+        file.set_permissions(Permissions::from_mode(mode(entry.header().mode()?)))?;
+        file.sync_all()
+    })
+}

@@ -1,0 +1,13 @@
+//! Contains the panics and the recursion of third-party parsers that read untrusted input.
+
+use std::thread;
+
+pub(crate) const THREAD_NAME: &str = "isolated";
+/// Enough for one level of recursion per byte of a bounded input. Only the pages in use are resident.
+const STACK_BYTES: usize = 1 << 30;
+
+/// Runs `work` on a thread with a large stack, and waits for it. Returns `None` if it panics or cannot start.
+pub fn isolated<T: Send>(work: impl FnOnce() -> T + Send) -> Option<T> {
+    let builder = thread::Builder::new().name(THREAD_NAME.to_owned()).stack_size(STACK_BYTES);
+    thread::scope(|scope| builder.spawn_scoped(scope, work).ok()?.join().ok())
+}

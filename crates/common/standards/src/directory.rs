@@ -1,0 +1,81 @@
+//! Reads projects and standards from directories.
+
+use std::collections::BTreeMap;
+use std::fs::{self, File};
+use std::io::Read as _;
+use std::path::Path;
+
+use crate::files::FileKind;
+use crate::kinds::{Enforcement, StandardSpec};
+
+const FILE_BYTES_MAX: u64 = 16 << 20;
+/// Directories of build outputs and dependencies. Hidden ones are skipped too.
+const SKIPPED: [&str; 3] = ["node_modules", "target", "vendor"];
+const METADATA_FILE: &str = "standard.yaml";
+const BUILT_IN: &[(&str, &str)] = include!(concat!(env!("OUT_DIR"), "/built_in.rs"));
+
+/// Text files by relative path.
+pub type Files = BTreeMap<String, String>;
+
+/// Reads the selected files below a directory. Links to directories are not followed.
+fn read_files(root: &Path, is_selected: impl Fn(&str) -> bool) -> Result<Files, String> {
+    let (mut files, mut pending) = (Files::new(), vec![root.to_owned()]);
+    while let Some(dir) = pending.pop() {
+        let entries = fs::read_dir(&dir).and_then(Iterator::collect::<Result<Vec<_>, _>>);
+        for entry in entries.map_err(|error| format!("cannot list {}: {error}", dir.display()))? {
+            let (path, name) = (entry.path(), entry.file_name().to_string_lossy().into_owned());
+            let relative = path.strip_prefix(root).unwrap_or(&path).to_string_lossy().into_owned();
+            if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
+                pending.extend((!name.starts_with('.') && !SKIPPED.contains(&name.as_str())).then_some(path));
+            } else if is_selected(&relative) {
+                let mut text = String::new();
+                match File::open(&path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text)) {
+                    Ok(length) if length as u64 <= FILE_BYTES_MAX => drop(files.insert(relative, text)),
+                    Ok(_) => return Err(format!("{} exceeds 16 MiB", path.display())),
+                    Err(error) => return Err(format!("cannot read {}: {error}", path.display())),
+                }
+            }
+        }
+    }
+    Ok(files)
+}
+
+/// Reads the files of a project that may have subjects.
+pub fn read_project(dir: &Path) -> Result<Files, String> {
+    read_files(dir, |path| FileKind::of(path).is_some())
+}
+
+/// Reads one standard's directory, or a directory of those, by ID. Fails if there is none.
+pub fn read_standards(dir: &Path) -> Result<BTreeMap<String, StandardSpec>, String> {
+    let mut files = read_files(dir, |_| true)?;
+    if files.contains_key(METADATA_FILE) {
+        let id = dir.canonicalize().ok().and_then(|dir| Some(dir.file_name()?.to_str()?.to_owned())).unwrap_or_default();
+        files = files.into_iter().map(|(path, text)| (format!("{id}/{path}"), text)).collect();
+    }
+    let standards = assemble(&files)?;
+    if standards.is_empty() { Err(format!("{} contains no {METADATA_FILE}", dir.display())) } else { Ok(standards) }
+}
+
+/// The standards that the platform ships, at `warn`.
+pub fn built_in() -> BTreeMap<String, StandardSpec> {
+    let files = BUILT_IN.iter().map(|(path, text)| ((*path).to_owned(), (*text).to_owned())).collect();
+    let mut standards = assemble(&files).expect("a test reads the built-in standards");
+    standards.values_mut().for_each(|standard| standard.enforcement = Enforcement::Warn);
+    standards
+}
+
+fn assemble(files: &Files) -> Result<BTreeMap<String, StandardSpec>, String> {
+    let mut standards = BTreeMap::new();
+    for (id, _) in files.keys().filter_map(|path| path.split_once('/')) {
+        if standards.contains_key(id) {
+            continue;
+        }
+        let file = |name: &str| files.get(&format!("{id}/{name}")).ok_or_else(|| format!("{id}/{name} is missing"));
+        let mut spec: StandardSpec = serde_saphyr::from_str(file(METADATA_FILE)?).map_err(|error| format!("{id}/{METADATA_FILE}: {error}"))?;
+        spec.rule.clone_from(file("rule.rego")?);
+        let prefix = format!("{id}/examples/");
+        spec.examples = files.iter().filter_map(|(path, text)| Some((path.strip_prefix(&prefix)?.to_owned(), text.clone()))).collect();
+        standards.insert(id.to_owned(), spec);
+    }
+    Ok(standards)
+}

@@ -1,0 +1,45 @@
+//! Runs a standard's passing and failing examples.
+
+use std::collections::BTreeMap;
+
+use dujiang_api::FieldErrors;
+use jiff::Timestamp;
+
+use crate::files::{FileKind, SourceOptions, document, subjects_of_file};
+use crate::kinds::StandardSpec;
+use crate::rulebook::Rulebook;
+
+/// Returns the errors of a standard: invalid fields, and each example with another result than its name says.
+///
+/// An example is a file of the standard's scope. An OpenAPI example has its previous version in `x-previous`. A tenant's
+/// standard has the time limit that it will have in force.
+pub fn test_examples(id: &str, standard: &StandardSpec, is_tenants: bool) -> Vec<String> {
+    let mut invalid = FieldErrors::default();
+    standard.validate_content(&mut invalid);
+    if !invalid.0.is_empty() {
+        return invalid.0.iter().map(ToString::to_string).collect();
+    }
+    let only = BTreeMap::from([(id.to_owned(), standard.clone())]);
+    let rulebook = if is_tenants { Rulebook::of_tenant(only) } else { Rulebook { standards: only, ..Rulebook::default() } };
+    let run = |(name, text): (&String, &String)| {
+        let kind = match standard.scope.as_str() {
+            "Migration" => FileKind::Migration,
+            "OpenApi" => FileKind::OpenApi,
+            "Sbom" => FileKind::Sbom,
+            _ if text.lines().any(|line| line.starts_with("kind:")) => FileKind::Yaml,
+            _ => FileKind::Project,
+        };
+        let previous_openapi = document(text).ok().filter(|_| kind == FileKind::OpenApi).and_then(|it| Some(it.get("x-previous")?.to_string()));
+        let options = SourceOptions { zone: standard.zones.first().cloned(), environment: Some(id.to_owned()), previous_openapi, ..SourceOptions::default() };
+        let report = rulebook.check(&subjects_of_file(kind, name, text, &options), Timestamp::UNIX_EPOCH);
+        let cause = match (report.findings.iter().find(|it| it.is_error), report.findings.first(), name.starts_with("pass")) {
+            (Some(error), ..) => error.message.clone(),
+            _ if report.checks == 0 => format!("it contains no {}", standard.scope),
+            (_, Some(finding), true) => format!("it should pass, but {}", finding.message),
+            (_, None, false) => "it should fail, but passes".to_owned(),
+            _ => return None,
+        };
+        Some(format!("examples/{name}: {cause}"))
+    };
+    standard.examples.iter().filter_map(run).collect()
+}

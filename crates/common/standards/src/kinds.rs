@@ -1,0 +1,248 @@
+//! The `Standard`, `TenantStandard` and `Waiver` kinds.
+
+use std::collections::BTreeMap;
+
+use dujiang_api::platform::Empty;
+use dujiang_api::validation::join;
+use dujiang_api::{AccessClass, FieldErrors, Kind, Object, Reference, Registry, ResourceSet, tenancy};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::subject::{RESOURCE_KINDS, SOURCE_KINDS};
+
+const RULE_BYTES_MAX: usize = 8 << 10;
+const STANDARD_BYTES_MAX: usize = 32 << 10;
+const EXAMPLES_MAX: usize = 12;
+/// Bounds the time that one tenant's rules take at admission.
+const PER_TENANT_MAX: usize = 20;
+
+/// Adds the kinds.
+pub fn register(registry: &mut Registry) {
+    registry.register::<StandardSpec>();
+    registry.register::<TenantStandardSpec>();
+    registry.register::<WaiverSpec>();
+}
+
+/// An architecture standard of the whole group.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct StandardSpec {
+    /// Increases whenever the rule, its level or its scope changes.
+    pub version: u32,
+    /// The requirement level of RFC 2119.
+    pub level: Level,
+    /// Its chapter in the handbook.
+    pub category: Category,
+    /// The kind of subject: a resource kind such as `Application`, or `Migration`, `OpenApi` or `Sbom`.
+    pub scope: String,
+    /// The zones in which it applies; all if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub zones: Vec<String>,
+    /// What a violation causes. It starts at `audit`, and rises one step at a time.
+    #[serde(default)]
+    pub enforcement: Enforcement,
+    /// The requirement in one line.
+    pub title: LocalizedText,
+    /// Why it exists.
+    pub rationale: LocalizedText,
+    /// How to comply.
+    pub remedy: LocalizedText,
+    /// A Rego module of the package `standard` that defines the set `violations`.
+    #[serde(default)]
+    pub rule: String,
+    /// Files whose names start with `pass` or `fail`, by name.
+    #[serde(default)]
+    pub examples: BTreeMap<String, String>,
+}
+
+/// A text in both languages.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+#[schema(as = StandardText)]
+pub struct LocalizedText {
+    /// English.
+    pub en: String,
+    /// Chinese.
+    pub zh: String,
+}
+
+/// A requirement level.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+#[schema(as = RequirementLevel)]
+pub enum Level {
+    /// Required.
+    Must,
+    /// Recommended.
+    Should,
+    /// Optional advice, which never fails a check.
+    May,
+}
+
+/// A chapter of the handbook.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+#[schema(as = StandardCategory)]
+#[expect(missing_docs, reason = "the names are the chapters")]
+pub enum Category {
+    Resilience,
+    Security,
+    Api,
+    Data,
+    Observability,
+    Technology,
+    Ownership,
+}
+
+/// The effect of a violation.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum Enforcement {
+    /// Only the scan reports it.
+    #[default]
+    Audit,
+    /// Pipelines and admission also warn.
+    Warn,
+    /// Pipelines fail, and admission rejects the change.
+    Enforce,
+}
+
+impl StandardSpec {
+    /// Whether both have the same findings.
+    pub fn has_same_rule(&self, other: &Self) -> bool {
+        (&self.rule, &self.scope, &self.zones, self.level) == (&other.rule, &other.scope, &other.zones, other.level)
+    }
+
+    /// The errors that do not depend on a stored version. The examples are not run.
+    pub(crate) fn validate_content(&self, errors: &mut FieldErrors) {
+        let scopes = || RESOURCE_KINDS.iter().map(|(kind, _)| *kind).chain(SOURCE_KINDS);
+        errors.require(scopes().any(|it| it == self.scope), "spec.scope", format!("must be one of {}", join(scopes())));
+        let is_zone = |zone: &String| ["dev-test", "dmz", "internal"].contains(&zone.as_str());
+        errors.require(self.zones.iter().all(is_zone), "spec.zones", "must be among dev-test, dmz and internal");
+        for (field, text) in [("spec.title", &self.title), ("spec.rationale", &self.rationale), ("spec.remedy", &self.remedy)] {
+            errors.require(!text.en.is_empty() && !text.zh.is_empty(), field, "needs an English and a Chinese text");
+        }
+        errors.require(self.rule.len() <= RULE_BYTES_MAX, "spec.rule", "exceeds 8 KiB");
+        errors.require(serde_json::json!(self).to_string().len() <= STANDARD_BYTES_MAX, "spec", "exceeds 32 KiB");
+        let count = |prefix| self.examples.keys().filter(|name| name.starts_with(prefix)).count();
+        let (passing, failing, all) = (count("pass"), count("fail"), self.examples.len());
+        let message = format!("needs 2 to {EXAMPLES_MAX} files, some named pass* and the others fail*");
+        errors.require(passing > 0 && failing > 0 && passing + failing == all && all <= EXAMPLES_MAX, "spec.examples", message);
+    }
+
+    fn validate_change(&self, old: Option<&Self>, errors: &mut FieldErrors) {
+        self.validate_content(errors);
+        let is_new_rule = old.is_none_or(|old| !old.has_same_rule(self));
+        errors.require(!is_new_rule || old.is_none_or(|old| old.version < self.version), "spec.version", "must increase, because the rule has changed");
+        let message = match (old.filter(|_| !is_new_rule).map(|old| old.enforcement), self.enforcement) {
+            (None, Enforcement::Warn | Enforcement::Enforce) => "a new or changed rule starts at audit",
+            (Some(Enforcement::Audit), Enforcement::Enforce) => "goes from audit to warn first",
+            (_, Enforcement::Enforce) if self.level == Level::May => "the level `may` cannot be enforced",
+            _ => return,
+        };
+        errors.add("spec.enforcement", message);
+    }
+}
+
+const COLUMNS: &[(&str, &str)] =
+    &[("Level", "/spec/level"), ("Scope", "/spec/scope"), ("Enforcement", "/spec/enforcement"), ("Title", "/spec/title/en")];
+
+impl Kind for StandardSpec {
+    type Status = Empty;
+
+    const KIND: &'static str = "Standard";
+    const PLURAL: &'static str = "standards";
+    const COLUMNS: &'static [(&'static str, &'static str)] = COLUMNS;
+    const ACCESS: AccessClass = AccessClass::Catalog;
+    const DELETABLE_IF_CORRUPT: bool = true;
+
+    fn initial_status(&self, _: Timestamp) -> Empty {
+        Empty {}
+    }
+
+    fn validate(new: &Object<Self>, old: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+        new.spec.validate_change(old.map(|old| &old.spec), errors);
+    }
+}
+
+/// A further standard of one tenant, project or environment, named `SCOPE-NAME`. The group's standards still apply.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TenantStandardSpec(pub StandardSpec);
+
+impl Kind for TenantStandardSpec {
+    type Status = Empty;
+
+    const KIND: &'static str = "TenantStandard";
+    const PLURAL: &'static str = "tenantstandards";
+    const COLUMNS: &'static [(&'static str, &'static str)] = COLUMNS;
+    const RELATED: &'static [&'static str] = &["tenants", "projects", "environments", Self::PLURAL, StandardSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::TenantPolicy;
+    const DELETABLE_IF_CORRUPT: bool = true;
+
+    fn initial_status(&self, _: Timestamp) -> Empty {
+        Empty {}
+    }
+
+    fn validate(new: &Object<Self>, old: Option<&Object<Self>>, others: &ResourceSet, errors: &mut FieldErrors) {
+        new.spec.0.validate_change(old.map(|old| &old.spec.0), errors);
+        let is_unique = tenancy::parent(new.name()).is_some() && others.document(StandardSpec::KIND, new.name()).is_none();
+        errors.require(is_unique, "metadata.name", "must be SCOPE-NAME, such as emei-naming, and differ from the group's standards");
+        errors.require(others.documents(Self::KIND).count() < PER_TENANT_MAX, "", format!("a tenant has at most {PER_TENANT_MAX} standards"));
+    }
+
+    fn references(standard: &Object<Self>) -> Vec<Reference> {
+        let reference = |scope: &str| {
+            let kind = ["Tenant", "Project", "Environment"].get(scope.matches('-').count())?;
+            Some(Reference { field: "metadata.name", kind, name: scope.to_owned() })
+        };
+        tenancy::parent(standard.name()).and_then(reference).into_iter().collect()
+    }
+}
+
+/// A temporary exception from one standard. It always needs four-eyes approval.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct WaiverSpec {
+    /// The standard.
+    pub standard: String,
+    /// The names of the exempt resources, and of the pipelines whose source is exempt.
+    pub subjects: Vec<String>,
+    /// Why they cannot comply yet.
+    pub reason: String,
+    /// Its end, at most a year ahead.
+    #[schema(value_type = String, format = DateTime)]
+    pub expires_at: Timestamp,
+}
+
+/// Status of a waiver.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct WaiverStatus {
+    /// Who requested it.
+    pub requested_by: String,
+    /// Who approved it.
+    pub approved_by: String,
+}
+
+impl Kind for WaiverSpec {
+    type Status = WaiverStatus;
+
+    const KIND: &'static str = "Waiver";
+    const PLURAL: &'static str = "waivers";
+    const COLUMNS: &'static [(&'static str, &'static str)] =
+        &[("Standard", "/spec/standard"), ("Subjects", "/spec/subjects"), ("Expires", "/spec/expires_at"), ("Approver", "/status/approved_by")];
+    const RELATED: &'static [&'static str] = &[StandardSpec::PLURAL, TenantStandardSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::Workload;
+    const DELETABLE_IF_CORRUPT: bool = true;
+
+    fn initial_status(&self, _: Timestamp) -> WaiverStatus {
+        WaiverStatus::default()
+    }
+
+    fn validate(new: &Object<Self>, _: Option<&Object<Self>>, others: &ResourceSet, errors: &mut FieldErrors) {
+        let exists = [StandardSpec::KIND, TenantStandardSpec::KIND].iter().any(|kind| others.document(kind, &new.spec.standard).is_some());
+        errors.require(exists, "spec.standard", "does not exist; see `dujiang get standards`");
+        errors.length("spec.subjects", new.spec.subjects.len(), 1..=32);
+        errors.require((1..=1_024).contains(&new.spec.reason.trim().len()), "spec.reason", "must have 1 to 1024 bytes");
+    }
+}

@@ -1,0 +1,25 @@
+//! Architecture standards: their kinds, and the one evaluator that the CLI, pipelines, admission and the scan share.
+//!
+//! Files and resources become [`Subject`]s, which are JSON documents of facts. A [`Rulebook`] runs each applicable Rego
+//! rule on them. Whatever cannot be parsed or evaluated is a [`Finding`] too, and never a pass.
+
+mod directory;
+mod examples;
+mod files;
+mod kinds;
+mod openapi;
+mod references;
+mod rule;
+mod rulebook;
+mod sarif;
+pub mod scorecard;
+mod sql;
+mod subject;
+
+pub use directory::{Files, built_in, read_project, read_standards};
+pub use examples::test_examples;
+pub use files::{SourceOptions, subjects_of_files};
+pub use kinds::{Category, Enforcement, Level, LocalizedText, StandardSpec, TenantStandardSpec, WaiverSpec, WaiverStatus, register};
+pub use rulebook::{Finding, Report, Rulebook};
+pub use sarif::sarif;
+pub use subject::{RESOURCE_KINDS, Subject};

@@ -1,0 +1,78 @@
+//! Compiles and evaluates one Rego rule with regorus.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::num::NonZeroU32;
+use std::sync::{Arc, Mutex};
+use std::time::Duration;
+
+use dujiang_service::lock;
+use regorus::Engine;
+use regorus::utils::limits::ExecutionTimerConfig;
+use serde::Deserialize;
+use serde_json::Value;
+
+use crate::references::{FieldPath, exists, required_fields};
+
+const PACKAGE: &str = "data.standard";
+const VIOLATIONS: &str = "data.standard.violations";
+const CACHED_MAX: usize = 1_024;
+
+/// Compiled rules by their text.
+static CACHE: Mutex<BTreeMap<String, Arc<Rule>>> = Mutex::new(BTreeMap::new());
+
+/// An element of a rule's `violations`.
+#[derive(Debug, Default, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct Violation {
+    pub(crate) message: String,
+    /// The field, such as `spec.routes[0]`.
+    #[serde(default)]
+    pub(crate) path: String,
+    /// The line, where a path does not apply.
+    pub(crate) line: Option<usize>,
+}
+
+pub(crate) struct Rule {
+    engine: Mutex<Engine>,
+    required: BTreeSet<FieldPath>,
+}
+
+/// regorus reports errors as source excerpts on several lines.
+fn one_line(error: impl std::fmt::Display) -> String {
+    let text = format!("{error:#}");
+    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.split(' ').take(2).any(|word| word == "|"));
+    lines.map(|line| line.trim_start_matches("--> ")).collect::<Vec<_>>().join(" ")
+}
+
+impl Rule {
+    pub(crate) fn compile(text: &str) -> Result<Arc<Self>, String> {
+        if let Some(rule) = lock(&CACHE).get(text) {
+            return Ok(rule.clone());
+        }
+        let (required, mut engine) = (required_fields(text)?, Engine::new());
+        engine.set_strict_builtin_errors(true);
+        let package = engine.add_policy("rule.rego".to_owned(), text.to_owned()).map_err(one_line)?;
+        if package != PACKAGE {
+            return Err(format!("the package must be `standard`, not `{}`", package.trim_start_matches("data.")));
+        }
+        let (rule, mut cache) = (Arc::new(Self { engine: Mutex::new(engine), required }), lock(&CACHE));
+        if cache.len() >= CACHED_MAX {
+            cache.clear();
+        }
+        cache.insert(text.to_owned(), rule.clone());
+        Ok(rule)
+    }
+
+    /// `converted` is `input` as a Rego value.
+    pub(crate) fn evaluate(&self, input: &Value, converted: &regorus::Value, limit: Duration) -> Result<Vec<Violation>, String> {
+        if let Some(path) = self.required.iter().find(|path| !exists(input, path)) {
+            return Err(format!("the input lacks {}, which the rule examines", path.join(".")));
+        }
+        let mut engine = lock(&self.engine);
+        engine.set_execution_timer_config(ExecutionTimerConfig { limit, check_interval: NonZeroU32::MIN });
+        engine.set_input(converted.clone());
+        let result = engine.eval_rule(VIOLATIONS.to_owned()).map_err(one_line)?;
+        let violations = serde_json::to_value(result).and_then(serde_json::from_value);
+        violations.map_err(|error| format!("`violations` must be a set of objects with a message, and a path or a line: {error}"))
+    }
+}

@@ -1,0 +1,199 @@
+//! The evaluator: runs all applicable standards on subjects, and applies waivers.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::time::Duration;
+
+use dujiang_api::tenancy;
+use dujiang_service::isolated;
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use serde_json::json;
+use utoipa::ToSchema;
+
+use crate::kinds::{Category, Enforcement, Level, LocalizedText, StandardSpec, WaiverSpec};
+use crate::rule::{Rule, Violation};
+use crate::subject::Subject;
+
+/// The `standard` of a finding about the input itself.
+const INPUT: &str = "input";
+/// Time for one rule and one subject.
+const GROUP_TIME_MAX: Duration = Duration::from_secs(5);
+const TENANT_TIME_MAX: Duration = Duration::from_millis(200);
+const VIOLATIONS_MAX: usize = 100;
+const MESSAGE_CHARS_MAX: usize = 500;
+
+/// The standards and waivers in force.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+pub struct Rulebook {
+    /// The group's standards by ID.
+    pub standards: BTreeMap<String, StandardSpec>,
+    /// The tenants' standards by name.
+    pub tenant_standards: BTreeMap<String, StandardSpec>,
+    /// Waivers by name, including expired ones.
+    pub waivers: BTreeMap<String, WaiverSpec>,
+    /// Set for a trial of a tenant's standards, which needs none of the group's.
+    #[serde(skip)]
+    pub is_partial: bool,
+}
+
+/// A violation, or an error that prevented a check.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[schema(as = StandardFinding)]
+pub struct Finding {
+    /// The standard's ID, or `input` for a file that cannot be parsed.
+    pub standard: String,
+    /// Its level.
+    pub level: Level,
+    /// Its enforcement.
+    pub enforcement: Enforcement,
+    /// The subject's kind.
+    pub kind: String,
+    /// The subject's name.
+    pub name: String,
+    /// The subject's team.
+    pub team: String,
+    /// The file.
+    pub file: Option<String>,
+    /// The line, counted from 1.
+    pub line: Option<usize>,
+    /// The field.
+    pub path: String,
+    /// What is wrong.
+    pub message: String,
+    /// How to comply.
+    pub remedy: LocalizedText,
+    /// True if the rule could not be evaluated.
+    pub is_error: bool,
+    /// The waiver that covers it.
+    pub waiver: Option<String>,
+}
+
+impl Finding {
+    /// Whether it fails a check on a developer's machine: it is neither waived nor mere advice.
+    pub fn is_violation(&self) -> bool {
+        self.waiver.is_none() && (self.is_error || self.level != Level::May)
+    }
+
+    /// Whether it is not waived, and its standard has at least this enforcement.
+    pub fn reaches(&self, enforcement: Enforcement) -> bool {
+        self.waiver.is_none() && self.enforcement >= enforcement
+    }
+
+    /// Whether it stops a release: its standard is enforced, or is at `warn` and could not be evaluated.
+    pub fn is_blocking(&self) -> bool {
+        self.reaches(if self.is_error { Enforcement::Warn } else { Enforcement::Enforce })
+    }
+
+    /// Whether both describe the same problem, wherever it is in the file.
+    pub fn is_same(&self, other: &Self) -> bool {
+        (&self.standard, &self.file, &self.path, &self.message) == (&other.standard, &other.file, &other.path, &other.message)
+    }
+}
+
+impl fmt::Display for Finding {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match (&self.file, self.line) {
+            (Some(file), Some(line)) => write!(f, "{file}:{line}")?,
+            (Some(file), None) => write!(f, "{file}")?,
+            (None, _) => write!(f, "{} {}", self.kind, self.name)?,
+        }
+        write!(f, ": {} [{}]", self.message, self.standard)
+    }
+}
+
+/// The result of a check.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct Report {
+    /// The pairs of a standard and a subject that were evaluated.
+    pub checks: usize,
+    /// The findings, by subject.
+    pub findings: Vec<Finding>,
+    /// The team and category of each check beyond `audit`, and whether it passed or is waived.
+    #[serde(skip)]
+    pub(crate) marks: Vec<(String, Category, bool)>,
+}
+
+impl Rulebook {
+    /// Only these standards of a tenant.
+    pub fn of_tenant(tenant_standards: BTreeMap<String, StandardSpec>) -> Self {
+        Self { tenant_standards, is_partial: true, ..Self::default() }
+    }
+
+    /// Checks subjects. It blocks, and never panics. Without any of the group's standards, the result is an error.
+    pub fn check(&self, subjects: &[Subject], now: Timestamp) -> Report {
+        let failed = |cause: &str| Report {
+            findings: vec![input_error(&Subject::new("Rulebook", "standards", Ok(json!({}))), None, cause)],
+            ..Report::default()
+        };
+        if self.standards.is_empty() && !self.is_partial {
+            return failed("no standard is published, so nothing can be checked; run `dujiang standards publish`");
+        }
+        let check_all = || {
+            let mut report = Report::default();
+            subjects.iter().for_each(|subject| self.check_subject(subject, now, &mut report));
+            report
+        };
+        isolated(check_all).unwrap_or_else(|| failed("the evaluator failed"))
+    }
+
+    /// Checks a project. Files without any subject are an error, because nothing was evaluated.
+    pub fn check_project(&self, subjects: &[Subject], now: Timestamp) -> Report {
+        let mut report = self.check(subjects, now);
+        if report.checks == 0 && report.findings.is_empty() {
+            let cause = "no standard applies to any file; expected dujiang.yaml, migrations/*.sql, openapi.yaml, *.cdx.json or resources";
+            report.findings.push(input_error(&Subject::new("Project", "files", Ok(json!({}))), None, cause));
+        }
+        report
+    }
+
+    fn check_subject(&self, subject: &Subject, now: Timestamp, report: &mut Report) {
+        let mut input = match &subject.facts {
+            Ok(facts) => facts.clone(),
+            Err((line, cause)) => return report.findings.push(input_error(subject, *line, cause)),
+        };
+        (input["name"], input["zone"]) = (json!(subject.name), json!(subject.zone));
+        let is_owner = |name: &str| tenancy::parent(name).is_some_and(|scope| tenancy::is_within(&subject.owner_scope, scope));
+        let own = self.tenant_standards.iter().filter(|(name, _)| is_owner(name)).map(|it| (it, TENANT_TIME_MAX));
+        let all = self.standards.iter().map(|it| (it, GROUP_TIME_MAX)).chain(own);
+        let (converted, locate) = (serde_json::from_value(input.clone()).unwrap_or(regorus::Value::Undefined), subject.locator());
+        for ((id, spec), limit) in all.filter(|((_, it), _)| it.scope == subject.kind && (it.zones.is_empty() || it.zones.contains(&subject.zone))) {
+            let result = Rule::compile(&spec.rule).and_then(|rule| rule.evaluate(&input, &converted, limit));
+            let covers = |it: &WaiverSpec| it.standard == *id && now < it.expires_at && it.subjects.contains(&subject.name);
+            let (waiver, is_error) = (self.waivers.iter().find(|(_, it)| covers(it)).map(|(name, _)| name.clone()), result.is_err());
+            let violations = result.unwrap_or_else(|cause| vec![Violation { message: format!("the rule cannot be evaluated: {cause}"), ..Violation::default() }]);
+            report.checks += 1;
+            if spec.enforcement > Enforcement::Audit {
+                report.marks.push((subject.team.clone(), spec.category, violations.is_empty() || waiver.is_some()));
+            }
+            report.findings.extend(violations.into_iter().take(VIOLATIONS_MAX).map(|Violation { message, path, line }| Finding {
+                standard: id.clone(),
+                level: spec.level,
+                enforcement: spec.enforcement,
+                remedy: spec.remedy.clone(),
+                is_error,
+                waiver: waiver.clone(),
+                path: path.chars().take(MESSAGE_CHARS_MAX).collect(),
+                ..input_error(subject, line.or_else(|| locate(&path)), &message)
+            }));
+        }
+    }
+}
+
+fn input_error(subject: &Subject, line: Option<usize>, message: &str) -> Finding {
+    Finding {
+        standard: INPUT.to_owned(),
+        level: Level::Must,
+        enforcement: Enforcement::Enforce,
+        kind: subject.kind.clone(),
+        name: subject.name.clone(),
+        team: subject.team.clone(),
+        file: subject.file.clone(),
+        line,
+        path: String::new(),
+        message: message.chars().take(MESSAGE_CHARS_MAX).collect(),
+        remedy: LocalizedText { en: "Correct the input, so that it can be checked.".to_owned(), zh: "修正输入，使其可以被检查。".to_owned() },
+        is_error: true,
+        waiver: None,
+    }
+}

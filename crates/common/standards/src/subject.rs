@@ -1,0 +1,113 @@
+//! The things that standards judge, each with the facts that a rule gets as `input`.
+
+use std::sync::Arc;
+
+use dujiang_api::migration::{Migration, MigrationSetSpec};
+use dujiang_api::{Document, Kind as _};
+use dujiang_iaas::money::Money;
+use dujiang_yaml::{Positions, line_at};
+use serde_json::{Value, json};
+
+use crate::{openapi, sql};
+
+/// The resource kinds that standards can have as their scope, with their plurals.
+pub const RESOURCE_KINDS: [(&str, &str); 12] = [
+    ("Api", "apis"),
+    ("Application", "applications"),
+    ("BackupRepository", "backuprepositories"),
+    ("DataCenter", "datacenters"),
+    ("Environment", "environments"),
+    ("FlowRule", "flowrules"),
+    ("Machine", "machines"),
+    ("MigrationSet", "migrationsets"),
+    ("Subscription", "subscriptions"),
+    ("Tenant", "tenants"),
+    ("Unit", "units"),
+    ("Volume", "volumes"),
+];
+/// The other scopes.
+pub(crate) const SOURCE_KINDS: [&str; 3] = ["Migration", "OpenApi", "Sbom"];
+
+/// The cause of an input error, with its line if that is known.
+pub(crate) type InputError = (Option<usize>, String);
+
+/// One resource, migration, OpenAPI document or SBOM.
+#[derive(Debug, Clone)]
+pub struct Subject {
+    /// The scope that it belongs to.
+    pub kind: String,
+    /// The name of its resource or project, to which waivers refer.
+    pub name: String,
+    /// Its zone.
+    pub zone: String,
+    /// The tenant or environment that contains it; empty for the platform's own.
+    pub owner_scope: String,
+    /// The team whose scorecard it counts toward.
+    pub team: String,
+    /// Its file, if it has one.
+    pub file: Option<String>,
+    pub(crate) source: Option<Source>,
+    pub(crate) facts: Result<Value, InputError>,
+}
+
+/// The YAML or JSON text of a subject.
+#[derive(Debug, Clone)]
+pub(crate) struct Source {
+    pub(crate) text: Arc<str>,
+    /// The index of its document in the text.
+    pub(crate) document: usize,
+    /// What precedes a rule's paths in the document.
+    pub(crate) prefix: String,
+    /// Whether the fields of the spec are at that level.
+    pub(crate) is_flat: bool,
+}
+
+impl Subject {
+    pub(crate) fn new(kind: &str, name: &str, facts: Result<Value, InputError>) -> Self {
+        let (kind, name, zone) = (kind.to_owned(), name.to_owned(), "internal".to_owned());
+        Self { kind, name, zone, owner_scope: String::new(), team: String::new(), file: None, source: None, facts }
+    }
+
+    /// A subject that cannot be read, which every check reports.
+    pub fn unreadable(kind: &str, name: &str, cause: String) -> Self {
+        Self::new(kind, name, Err((None, cause)))
+    }
+
+    pub(crate) fn migration(name: &str, migration: &Migration) -> Self {
+        let facts = sql::statements(migration).map(|all| json!({"is_contract": migration.is_contract(), "statements": all}));
+        Self::new("Migration", name, facts)
+    }
+
+    pub(crate) fn openapi(name: &str, document: &Value, previous: Option<&Value>) -> Self {
+        Self::new("OpenApi", name, openapi::facts(document, previous).map_err(|cause| (None, cause)))
+    }
+
+    /// The subjects of a resource: itself, and the migrations or the OpenAPI document in it. `old` is its previous version.
+    pub fn of_resource(document: &Document, old: Option<&Document>) -> Vec<Self> {
+        let (name, spec) = (document.name(), &document.spec);
+        let mut facts = json!({"labels": document.metadata.labels, "spec": spec});
+        if let Some(budget) = spec["budget"].as_str().and_then(|text| text.parse::<Money>().ok()) {
+            facts["budget_minor"] = json!(i64::try_from(budget.0).ok());
+        }
+        let mut subjects = vec![Self::new(&document.kind, name, Ok(facts))];
+        if document.kind == MigrationSetSpec::KIND {
+            let migrations = document.typed::<MigrationSetSpec>().into_iter().flat_map(|set| set.spec.migrations);
+            let parse = |it: Migration| Self { file: Some(format!("migration {}", it.version)), ..Self::migration(name, &it) };
+            subjects.extend(migrations.map(parse));
+        } else if let Some(openapi) = spec.get("openapi") {
+            subjects.push(Self::openapi(name, openapi, old.and_then(|old| old.spec.get("openapi"))));
+        }
+        subjects
+    }
+
+    /// Finds the line of a rule's path.
+    pub(crate) fn locator(&self) -> impl Fn(&str) -> Option<usize> + '_ {
+        let positions = std::cell::OnceCell::new();
+        move |path| {
+            let Source { text, document, prefix, is_flat } = self.source.as_ref()?;
+            let path = path.strip_prefix("spec").filter(|_| *is_flat).unwrap_or(path).trim_start_matches('.');
+            let range = positions.get_or_init(|| Positions::of_documents(text)).get(*document)?.range(format!("{prefix}.{path}").trim_matches('.'));
+            Some(line_at(text, range.start))
+        }
+    }
+}

@@ -1,0 +1,134 @@
+//! The shipped standards, the repository's own compliance, and the ways in which a check must not pass.
+
+use std::path::Path;
+
+use dujiang_standards::{Files, Finding, Rulebook, SourceOptions, WaiverSpec, built_in, read_project, subjects_of_files, test_examples};
+use jiff::Timestamp;
+use proptest::prelude::*;
+
+const PROJECT: &str = "name: shop\nowner: retail\ncommand: [shop]\nprobe: /health\ncpu_millis: 100\nmemory_mib: 64\nroutes:\n  - prefix: /\n";
+
+fn shipped() -> Rulebook {
+    Rulebook { standards: built_in(), ..Rulebook::default() }
+}
+
+fn check_at(rulebook: &Rulebook, path: &str, text: &str, second: i64) -> Vec<Finding> {
+    let files = Files::from([(path.to_owned(), text.to_owned())]);
+    rulebook.check_project(&subjects_of_files(&files, &SourceOptions::default()), Timestamp::from_second(second).unwrap_or_default()).findings
+}
+
+fn check(rulebook: &Rulebook, path: &str, text: &str) -> Vec<String> {
+    check_at(rulebook, path, text, 0).iter().map(ToString::to_string).collect()
+}
+
+/// One standard with this scope and module.
+fn custom(scope: &str, rule: &str) -> Rulebook {
+    let standards = built_in().into_values().take(1).map(|mut standard| {
+        (standard.scope, standard.rule, standard.zones) = (scope.to_owned(), rule.to_owned(), Vec::new());
+        ("custom".to_owned(), standard)
+    });
+    Rulebook { standards: standards.collect(), ..Rulebook::default() }
+}
+
+fn rule(condition: &str) -> String {
+    format!("package standard\nviolations contains {{\"message\": \"violated\"}} if {{\n{condition}\n}}")
+}
+
+#[test]
+fn shipped_standards_pass_their_examples() {
+    assert!(built_in().len() >= 30);
+    for (id, standard) in built_in() {
+        assert_eq!(test_examples(&id, &standard, false), [""; 0], "{id}");
+    }
+}
+
+#[test]
+fn templates_examples_and_applications_comply() {
+    for dir in ["crates/tools/cli/templates", "examples", "apps"] {
+        let mut files = read_project(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").join(dir)).unwrap();
+        files.values_mut().for_each(|text| *text = text.replace("APPLICATION_NAME", "hello"));
+        let report = shipped().check_project(&subjects_of_files(&files, &SourceOptions::default()), Timestamp::UNIX_EPOCH);
+        assert_eq!(report.findings.iter().map(ToString::to_string).collect::<Vec<_>>(), [""; 0], "{dir}");
+    }
+}
+
+#[test]
+fn findings_have_file_and_line() {
+    let project = format!("{PROJECT}    limits:\n      timeout_s: 900\n");
+    assert!(check(&shipped(), "dujiang.yaml", &project)[0].starts_with("dujiang.yaml:10: "));
+    let sql = "-- A comment.\nCREATE TABLE a (\n  id int PRIMARY KEY,\n  amount real\n);";
+    assert!(check(&shipped(), "migrations/1.sql", sql)[0].starts_with("migrations/1.sql:4: "));
+}
+
+#[test]
+fn missing_field_or_broken_rule_is_never_a_pass() {
+    for (module, cause) in [
+        (rule("input.spec.cache.memory_mib > 1024"), "lacks spec.cache.memory_mib"),
+        (rule("some route in input.spec.routes\nroute.limits.timeout_s > 9"), "lacks spec.routes.*.limits.timeout_s"),
+        (rule("count(input.spec.port) > 0"), "count"),
+        (rule("1 / input.spec.port > 0"), "divide by zero"),
+        (rule("input.spec.port > 0.1"), "not allowed"),
+        (rule("count(numbers.range(1, 999999999)) > 0"), "not allowed"),
+        (rule("false").replace("package standard", "package standrad"), "package must be"),
+        (rule("false").replace("violations", "violation"), "cannot be evaluated"),
+        ("package standard\nviolations := true".to_owned(), "must be a set"),
+        (rule("true true +"), "rule.rego:"),
+    ] {
+        let findings = check_at(&custom("Application", &module), "dujiang.yaml", PROJECT, 0);
+        assert!(matches!(&findings[..], [it] if it.is_error && it.standard == "custom" && it.message.contains(cause)), "{module}: {findings:?}");
+    }
+}
+
+#[test]
+fn no_rule_no_subject_or_unparsable_file_is_an_error() {
+    for (rulebook, path, text, cause) in [
+        (Rulebook::default(), "dujiang.yaml", PROJECT, "no standard is published"),
+        (shipped(), "README.md", "", "no standard applies"),
+        (shipped(), "dujiang.yaml", "name: [", "dujiang.yaml:"),
+        (shipped(), "migrations/1.sql", "SELECT 1;\nALTER TABEL a;", "1.sql:2: invalid SQL"),
+        (shipped(), "openapi.yaml", "swagger: '2.0'", "not an OpenAPI 3"),
+        (shipped(), "a.cdx.json", "{\"bomFormat\": 1}", "not a CycloneDX"),
+        (shipped(), "unit.yaml", "kind: Unit\nmetadata: {name: a}\nspec: {}", "missing field"),
+    ] {
+        let findings = check_at(&rulebook, path, text, 0);
+        assert!(matches!(&findings[..], [it] if it.is_error && it.is_violation() && it.to_string().contains(cause)), "{findings:?}");
+    }
+}
+
+#[test]
+fn waiver_covers_one_subject_until_it_expires() {
+    let mut rulebook = custom("Application", &rule("true"));
+    let expires_at = Timestamp::from_second(100).unwrap();
+    let waiver = WaiverSpec { standard: "custom".to_owned(), subjects: vec!["shop".to_owned()], reason: String::new(), expires_at };
+    rulebook.waivers.insert("waiver".to_owned(), waiver);
+    for (name, second, is_violation) in [("shop", 99, false), ("shop", 100, true), ("shop-2", 99, true)] {
+        let findings = check_at(&rulebook, "dujiang.yaml", &PROJECT.replace("shop", name), second);
+        assert_eq!(findings[0].is_violation(), is_violation, "{name} at {second}");
+    }
+}
+
+#[test]
+fn amounts_are_exact_at_a_limit() {
+    // 2^53 + 1 minor units, which a double cannot represent.
+    let rulebook = custom("Tenant", &rule("input.budget_minor + 1 > 9007199254740993"));
+    let tenant = |budget| format!("kind: Tenant\nmetadata: {{name: a}}\nspec: {{budget: '{budget}'}}");
+    assert_eq!(["90071992547409.92", "90071992547409.93"].map(|it| check(&rulebook, "a.yaml", &tenant(it)).len()), [0, 1]);
+}
+
+#[test]
+fn deep_nesting_does_not_overflow_the_stack() {
+    let sql = format!("SELECT {}1{};", "(".repeat(3_000), ")".repeat(3_000));
+    assert!(check(&shipped(), "migrations/1.sql", &sql).len() <= 1);
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig::with_cases(64))]
+
+    #[test]
+    fn arbitrary_rules_and_files_do_not_panic(text in "[a-z\"`#\\\\{}.:=, \n\\[\\]é(;']{0,60}") {
+        for path in ["dujiang.yaml", "migrations/1.sql", "openapi.yaml", "a.cdx.json"] {
+            check(&custom("Application", &rule(&text)), path, &text);
+        }
+        prop_assert!(check(&custom("Application", &text), "dujiang.yaml", PROJECT).len() == 1);
+    }
+}

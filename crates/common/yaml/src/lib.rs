@@ -1,0 +1,82 @@
+//! Source positions of YAML fields, and conversions that hand-written files need.
+
+use std::collections::BTreeMap;
+use std::ops::Range;
+
+use serde_json::Value;
+use serde_saphyr::granit_parser::{Event, Parser, Span};
+
+/// The byte range of each field of one document, by path such as `units[0].home`.
+#[derive(Debug, Clone, Default)]
+pub struct Positions(BTreeMap<String, Range<usize>>);
+
+impl Positions {
+    /// Indexes each document of a YAML or JSON text, up to the first syntax error.
+    pub fn of_documents(source: &str) -> Vec<Self> {
+        let mut events = Parser::new_from_str(source).map_while(Result::ok);
+        let next = || {
+            let mut spans = BTreeMap::new();
+            index_node(&mut events, "", &mut spans).map(|_| Self(spans))
+        };
+        std::iter::from_fn(next).collect()
+    }
+
+    /// The range of a field or, if it is absent, of its closest ancestor.
+    pub fn range(&self, field: &str) -> Range<usize> {
+        let ancestors = field.rmatch_indices(['.', '[']).map(|(end, _)| &field[..end]);
+        let span = [field].into_iter().chain(ancestors).chain([""]).find_map(|path| self.0.get(path));
+        span.cloned().unwrap_or_default()
+    }
+}
+
+/// The line of a byte offset, counted from 1.
+pub fn line_at(source: &str, offset: usize) -> usize {
+    source.get(..offset).unwrap_or(source).split('\n').count()
+}
+
+/// Consumes one YAML node and records the byte range of every path in it; a mapping entry is located at its key.
+/// Returns the text of a scalar, an empty string for other nodes, and `None` at the end of a collection.
+fn index_node<'a>(
+    events: &mut impl Iterator<Item = (Event<'a>, Span)>,
+    path: &str,
+    spans: &mut BTreeMap<String, Range<usize>>,
+) -> Option<(String, Range<usize>)> {
+    let (mut text, range) = (String::new(), |span: Span| span.byte_range().unwrap_or_default());
+    let span = loop {
+        let (event, span) = events.next()?;
+        match event {
+            Event::Scalar(value, ..) => text = value.into_owned(),
+            Event::Alias(_) => {}
+            Event::SequenceStart(..) => {
+                let mut index = 0;
+                while index_node(events, &format!("{path}[{index}]"), spans).is_some() {
+                    index += 1;
+                }
+            }
+            Event::MappingStart(..) => {
+                while let Some((key, key_range)) = index_node(events, path, &mut BTreeMap::new()) {
+                    let child = if path.is_empty() { key } else { format!("{path}.{key}") };
+                    index_node(events, &child, spans);
+                    spans.insert(child, key_range);
+                }
+            }
+            Event::SequenceEnd | Event::MappingEnd => return None,
+            _ => continue,
+        }
+        break span;
+    };
+    spans.insert(path.to_owned(), range(span));
+    Some((text, range(span)))
+}
+
+/// Accepts unquoted numbers where the API expects strings, as in `args: [--workers, 4]`.
+pub fn stringify_numbers(value: Value) -> Value {
+    match value {
+        Value::Number(number) => number.to_string().into(),
+        Value::Array(items) => items.into_iter().map(stringify_numbers).collect(),
+        Value::Object(fields) => {
+            fields.into_iter().map(|(name, value)| (name, stringify_numbers(value))).collect()
+        }
+        other => other,
+    }
+}

@@ -1,0 +1,19 @@
+//! The compliance service of the control plane: enforces architecture standards at admission, and scans what runs.
+//!
+//! The evaluator is in `dujiang-standards`; this crate connects it to the store and the API server.
+
+mod admission;
+mod evaluation;
+mod scan;
+
+use dujiang_apiserver::Extensions;
+pub use evaluation::{RunningSubjects, evaluate, reject_blocking, rulebook, subjects_of_resource, team_and_zone};
+
+/// Adds the service to an API server that has the cloud's kinds. `running` supplies subjects that are not resources.
+pub fn register(extensions: &mut Extensions, running: RunningSubjects) {
+    dujiang_standards::register(&mut extensions.kinds);
+    extensions.admission.push(Box::new(admission::StandardsAdmission));
+    scan::routes(&mut extensions.routes);
+    extensions.state(running);
+    extensions.controller("compliance scan", scan::run);
+}

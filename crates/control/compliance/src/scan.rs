@@ -1,0 +1,99 @@
+//! The periodic scan of everything that runs, its daily trend, and the scorecards endpoint. It also publishes the built-in standards.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{Extension, State};
+use dujiang_access::Action;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::router::Routes;
+use dujiang_apiserver::visibility::Visibility;
+use dujiang_apiserver::{App, admission, codec};
+use dujiang_standards::scorecard::{Score, Scorecard, scorecards};
+use dujiang_standards::{Enforcement, StandardSpec, built_in};
+use dujiang_store::Txn;
+use jiff::Timestamp;
+use tokio::sync::Semaphore;
+use utoipa_axum::routes;
+
+use crate::evaluation::{SEEDED_KEY, all_subjects, evaluate, rulebook};
+
+const SCAN_INTERVAL: Duration = Duration::from_secs(300);
+/// One key for each day, with the score of each team.
+const TREND_PREFIX: &str = "compliance-trend/";
+const TREND_DAYS: usize = 90;
+
+/// One scan runs at a time.
+static SCANS: Semaphore = Semaphore::const_new(1);
+
+pub(crate) fn routes(all: &mut Routes) {
+    all.add_filtered(Action::ResourcesRead, routes!(get_scorecards));
+}
+
+async fn scan(app: &App, visibility: &Visibility) -> ApiResult<BTreeMap<String, Scorecard>> {
+    let (_permit, rulebook) = (SCANS.acquire().await.map_err(ApiError::internal)?, rulebook(app).await?);
+    let mut subjects = all_subjects(app, &rulebook).await?;
+    subjects.retain(|subject| visibility.includes(&subject.owner_scope));
+    Ok(scorecards(evaluate(rulebook, subjects).await?))
+}
+
+/// Checks everything that the caller can see against the standards, and returns each team's scorecard.
+#[utoipa::path(get, path = "/v1/compliance", tag = "standards", responses((status = 200, body = BTreeMap<String, Scorecard>)))]
+async fn get_scorecards(State(app): State<App>, Extension(visibility): Extension<Visibility>) -> ApiResult<Json<BTreeMap<String, Scorecard>>> {
+    let mut teams = scan(&app, &visibility).await?;
+    for entry in app.store().list(TREND_PREFIX).await?.entries {
+        let scores: BTreeMap<String, Score> = codec::decode(&entry)?.value;
+        // A team outside the caller's scopes may also own resources that the caller cannot see.
+        for (team, scorecard) in teams.iter_mut().filter(|(team, _)| visibility.includes(team)) {
+            scorecard.trend.extend(scores.get(team).map(|score| (entry.key[TREND_PREFIX.len()..].to_owned(), *score)));
+        }
+    }
+    Ok(Json(teams))
+}
+
+pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
+    seed(&app).await?;
+    loop {
+        // The first scan of a new platform waits for its resources.
+        let is_empty = app.cache().applications.is_empty();
+        if !is_empty {
+            record(&app, &scan(&app, &Visibility::All).await?).await?;
+        }
+        tokio::time::sleep(if is_empty { SCAN_INTERVAL / 20 } else { SCAN_INTERVAL }).await;
+    }
+}
+
+/// Publishes each built-in standard once, at `warn`.
+async fn seed(app: &App) -> ApiResult<()> {
+    let mut seeded: BTreeSet<String> = codec::read(app.store().as_ref(), SEEDED_KEY).await?.map(|it| it.value).unwrap_or_default();
+    let mut txn = Txn::new();
+    for (id, spec) in built_in().into_iter().filter(|(id, _)| seeded.insert(id.clone())) {
+        if app.resources.get::<StandardSpec>(&id).await?.is_none() {
+            txn.save(&admission::new_object(&id, spec))?;
+        }
+    }
+    if !txn.writes.is_empty() {
+        app.commit(txn.put(SEEDED_KEY, codec::encode(&seeded)?)).await?;
+    }
+    Ok(())
+}
+
+async fn record(app: &App, teams: &BTreeMap<String, Scorecard>) -> ApiResult<()> {
+    let mut samples = Vec::new();
+    for (team, scorecard) in teams {
+        for (label, enforcement) in [("audit", Enforcement::Audit), ("warn", Enforcement::Warn), ("enforce", Enforcement::Enforce)] {
+            let findings = scorecard.findings.iter().filter(|it| it.waiver.is_none() && it.enforcement == enforcement);
+            samples.push((vec![("team", team.replace(['"', '\\', '\n'], "_")), ("enforcement", label.to_owned())], findings.map(|_| 1.0).sum()));
+        }
+    }
+    app.metrics.set_gauge("standard_violations", "Findings of the last scan that no waiver covers", samples);
+    let scores = codec::encode(&teams.iter().map(|(team, it)| (team, it.total)).collect::<BTreeMap<_, _>>())?;
+    let (key, days) = (format!("{TREND_PREFIX}{}", Timestamp::now().strftime("%F")), app.store().list(TREND_PREFIX).await?.entries);
+    if days.iter().all(|day| day.key != key || day.value != scores) {
+        let expired = days.iter().rev().skip(TREND_DAYS);
+        app.commit(expired.fold(Txn::new().put(key, scores), |txn, day| txn.delete(&*day.key))).await?;
+    }
+    Ok(())
+}

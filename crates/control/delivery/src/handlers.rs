@@ -1,0 +1,186 @@
+//! HTTP handlers for webhooks, packages, run logs, the control of rollouts and delivery metrics.
+
+use axum::Json;
+use axum::body::Body;
+use axum::extract::{Extension, Path, Query, Request, State};
+use axum::http::{Method, StatusCode};
+use axum::response::{IntoResponse, Response};
+use data_encoding::HEXLOWER_PERMISSIVE;
+use dujiang_access::Action;
+use dujiang_api::operation::{Operation, OperationSpec};
+use dujiang_api::{Code, Kind as _};
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::router::Routes;
+use dujiang_apiserver::{App, body, proxy};
+use dujiang_release::build::{BuildLog, BuildProgress};
+use dujiang_release::dora::DeliveryMetrics;
+use dujiang_release::operation::{RunPipeline, rollout_of};
+use dujiang_release::pipeline::{PipelineSpec, WEBHOOK_SECRET};
+use dujiang_release::release::{Release, ReleaseSpec};
+use jiff::Timestamp;
+use ring::hmac;
+use serde::Deserialize;
+use serde_json::json;
+use tokio::sync::Semaphore;
+use tokio_util::io::ReaderStream;
+use utoipa::{IntoParams, ToSchema};
+use utoipa_axum::routes;
+
+use crate::support::result_of;
+use crate::{artifacts, source};
+
+/// The header of Gitea and GitHub: `sha256=` and the HMAC of the body in hexadecimal.
+const SIGNATURE_HEADER: &str = "x-hub-signature-256";
+const CHUNK_BYTES: usize = 256 << 10;
+/// Attempts of a write that races with a workflow.
+const ATTEMPTS: usize = 8;
+
+/// Bounds the temporary space, and the processes that replayed webhooks can start.
+static UPLOADS: Semaphore = Semaphore::const_new(4);
+static WEBHOOKS: Semaphore = Semaphore::const_new(8);
+
+pub(crate) fn routes(all: &mut Routes) {
+    all.add(Action::WebhooksReceive, routes!(receive_webhook));
+    all.add(Action::ReleasesCreate, routes!(upload_release));
+    all.add(Action::ReleasesPromote, routes!(control_operation));
+    all.add(Action::LogsRead, routes!(get_run_log));
+    all.add(Action::ResourcesRead, routes!(get_delivery_metrics));
+    all.add(Action::ResourcesRead, routes!(download_release));
+    all.add(Action::DiscoveryRead, routes!(get_release_key));
+}
+
+/// Starts a run if the branch has a new commit. The body is only verified, so a replay or a forged commit has no effect.
+#[utoipa::path(post, path = "/v1/pipelines/{name}/webhook", tag = "delivery",
+    params(("name" = String, Path), ("X-Hub-Signature-256" = String, Header, description = "sha256= and the body's HMAC with WEBHOOK_SECRET")),
+    request_body = Object, responses((status = 200, body = Object, description = "`run` names the new run, if there is one")))]
+async fn receive_webhook(State(app): State<App>, Path(name): Path<String>, request: Request) -> ApiResult<Response> {
+    if app.leader.term().is_none() {
+        return proxy::anonymously_to_leader(&app, request).await;
+    }
+    let (parts, content) = request.into_parts();
+    let (content, secret) = (body::read(content).await?, source::secrets(&app, &name).await.ok().and_then(|mut all| all.remove(WEBHOOK_SECRET)));
+    let signature = parts.headers.get(SIGNATURE_HEADER).and_then(|value| HEXLOWER_PERMISSIVE.decode(value.as_bytes().strip_prefix(b"sha256=")?).ok());
+    let key = secret.filter(|secret| !secret.0.is_empty()).map(|secret| hmac::Key::new(hmac::HMAC_SHA256, secret.0.as_bytes()));
+    if key.zip(signature).is_none_or(|(key, signature)| hmac::verify(&key, &content, &signature).is_err()) {
+        return Err(ApiError::new(Code::Forbidden, format!("X-Hub-Signature-256 is missing, or does not match the pipeline's secret {WEBHOOK_SECRET}")));
+    }
+    let _permit = WEBHOOKS.try_acquire().map_err(|_| busy())?;
+    Ok(Json(json!({"run": source::poll(&app, &name).await?})).into_response())
+}
+
+fn busy() -> ApiError {
+    ApiError(dujiang_api::Problem::new(Code::TooManyRequests, "too many are in progress; try again").with_retry_after(5))
+}
+
+/// Creates a release from a package, as `dujiang release create` builds it.
+#[utoipa::path(put, path = "/v1/pipelines/{name}/content", tag = "delivery", params(("name" = String, Path,)),
+    request_body(content = String, content_type = "application/octet-stream"), responses((status = 201, body = Release)))]
+async fn upload_release(State(app): State<App>, Extension(caller): Extension<Caller>, Path(name): Path<String>, body: Body) -> ApiResult<Response> {
+    app.require::<PipelineSpec>(&name).await?;
+    let _permit = UPLOADS.try_acquire().map_err(|_| busy())?;
+    let staging = artifacts::receive(&app, body.into_data_stream()).await?;
+    let release = artifacts::create(&app, &name, staging, &caller.name, caller.has_certificate()).await?;
+    let name = retry_conflicts(|| async {
+        let (name, txn) = artifacts::number(&app, release.clone()).await?;
+        app.commit(txn).await.map(|_| name)
+    });
+    Ok((StatusCode::CREATED, Json(app.require::<ReleaseSpec>(&name.await?).await?)).into_response())
+}
+
+async fn retry_conflicts<T, F: Future<Output = ApiResult<T>>>(attempt: impl Fn() -> F) -> ApiResult<T> {
+    for _ in 1..ATTEMPTS {
+        match attempt().await {
+            Err(error) if error.0.code == Code::RevisionConflict => {}
+            result => return result,
+        }
+    }
+    attempt().await
+}
+
+/// Downloads a release's package, after verifying its signature.
+#[utoipa::path(get, path = "/v1/releases/{name}/content", tag = "delivery", params(("name" = String, Path,)),
+    responses((status = 200, body = String, content_type = "application/octet-stream")))]
+async fn download_release(State(app): State<App>, Path(name): Path<String>) -> ApiResult<Response> {
+    let package = artifacts::open(&app, &app.require::<ReleaseSpec>(&name).await?.spec).await?;
+    let file = tokio::fs::File::open(package).await.map_err(ApiError::internal)?;
+    Ok(([("content-type", "application/octet-stream")], Body::from_stream(ReaderStream::with_capacity(file, CHUNK_BYTES))).into_response())
+}
+
+/// Returns the public key that verifies releases, in PEM.
+#[utoipa::path(get, path = "/v1/release-key", tag = "delivery", responses((status = 200, body = String, content_type = "text/plain")))]
+async fn get_release_key(State(app): State<App>) -> String {
+    artifacts::store(&app).key.public_pem()
+}
+
+/// A run or a rollout of this pipeline.
+async fn own_operation(app: &App, pipeline: &str, name: &str) -> ApiResult<Operation> {
+    let operation = app.require::<OperationSpec>(name).await?;
+    let is_own = operation.spec.target.name == pipeline && (operation.spec.is::<RunPipeline>() || rollout_of(&operation.spec).is_some());
+    Some(operation).filter(|_| is_own).ok_or_else(|| ApiError::not_found(OperationSpec::KIND, name))
+}
+
+#[derive(Debug, Deserialize, IntoParams)]
+#[serde(deny_unknown_fields)]
+#[into_params(parameter_in = Query)]
+struct LogRange {
+    /// The previous part's `next`.
+    offset: Option<u64>,
+}
+
+/// Returns a part of a run's log, from the host that ran it.
+#[utoipa::path(get, path = "/v1/pipelines/{name}/operations/{id}/log", tag = "delivery",
+    params(("name" = String, Path), ("id" = String, Path), LogRange), responses((status = 200, body = BuildLog)))]
+async fn get_run_log(State(app): State<App>, Path((name, id)): Path<(String, String)>, Query(range): Query<LogRange>) -> ApiResult<Json<BuildLog>> {
+    let (BuildProgress { host, .. }, offset) = (result_of(&own_operation(&app, &name, &id).await?), range.offset.unwrap_or_default());
+    if host.is_empty() {
+        return Ok(Json(BuildLog { text: String::new(), next: offset }));
+    }
+    let log = source::call(&app, &host, Method::GET, &format!("{name}/{id}/log/{offset}"), None).await;
+    log.map(Json).map_err(|cause| ApiError::new(Code::EngineFailed, format!("cannot read the log on {host}: {cause}")))
+}
+
+/// What to do with a run or a rollout.
+#[derive(Debug, Clone, Copy, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+enum ControlVerb {
+    Pause,
+    Resume,
+    Cancel,
+}
+
+/// The request to control a run or a rollout.
+#[derive(Debug, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+struct OperationControl {
+    verb: ControlVerb,
+}
+
+/// Pauses, resumes or cancels a run or a rollout. Unlike the generic endpoints, it is open to application teams.
+#[utoipa::path(post, path = "/v1/pipelines/{name}/operations/{id}", tag = "delivery", params(("name" = String, Path), ("id" = String, Path)),
+    request_body = OperationControl, responses((status = 200, body = Operation)))]
+async fn control_operation(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Path((name, id)): Path<(String, String)>,
+    body::Json(OperationControl { verb }): body::Json<OperationControl>,
+) -> ApiResult<Json<Operation>> {
+    let transition = match verb {
+        ControlVerb::Pause => dujiang_workflow::pause,
+        ControlVerb::Resume => dujiang_workflow::resume,
+        ControlVerb::Cancel => dujiang_workflow::cancel,
+    };
+    let updated = retry_conflicts(|| async {
+        let mut operation = own_operation(&app, &name, &id).await?;
+        transition(&mut operation, &caller.name, Timestamp::now())?;
+        app.save(operation).await
+    });
+    updated.await.map(Json)
+}
+
+/// Returns the four DORA metrics of a pipeline's last stage over 30 days.
+#[utoipa::path(get, path = "/v1/pipelines/{name}/metrics", tag = "delivery", params(("name" = String, Path,)),
+    responses((status = 200, body = DeliveryMetrics)))]
+async fn get_delivery_metrics(State(app): State<App>, Path(name): Path<String>) -> ApiResult<Json<DeliveryMetrics>> {
+    Ok(Json(DeliveryMetrics::of(&app.require::<PipelineSpec>(&name).await?.status.deployments, Timestamp::now())))
+}

@@ -1,0 +1,27 @@
+//! The delivery service of the control plane: pipeline runs, signed releases, promotion and canary rollouts.
+//!
+//! Agents run the builds, and gateways route and measure the canaries. The decisions are in `dujiang-release`.
+
+mod admission;
+mod artifacts;
+mod controller;
+mod handlers;
+mod source;
+mod support;
+mod workflows;
+
+use std::sync::Arc;
+
+pub use artifacts::ArtifactStore;
+use dujiang_apiserver::Extensions;
+
+/// Adds the service, and the compliance service on which it depends, to an API server that has the cloud's kinds.
+pub fn register(extensions: &mut Extensions, store: ArtifactStore) {
+    dujiang_release::register(&mut extensions.kinds);
+    extensions.admission.push(Box::new(admission::DeliveryAdmission));
+    dujiang_compliance::register(extensions, |app| Box::pin(artifacts::running_subjects(app)));
+    handlers::routes(&mut extensions.routes);
+    workflows::register(&mut extensions.workflows);
+    extensions.state(Arc::new(store));
+    extensions.controller("delivery controller", controller::run);
+}

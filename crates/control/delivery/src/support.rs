@@ -1,0 +1,66 @@
+//! Helpers that the handlers, the controller and the workflows share.
+
+use std::time::Duration;
+
+use dujiang_api::operation::{Operation, OperationState};
+use dujiang_api::Code;
+use dujiang_apiserver::App;
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_compliance::team_and_zone;
+use dujiang_iaas::applications::DEV_TEST;
+use dujiang_pki::ApplicationKey;
+use dujiang_workflow::Progress;
+use jiff::Timestamp;
+use serde::de::DeserializeOwned;
+
+const WAIT_INTERVAL: Duration = Duration::from_millis(50);
+/// Bounds the size of an operation that waits for changing reasons.
+const WAITING_EVENTS_MAX: usize = 100;
+
+pub(crate) fn rejected(detail: impl Into<String>) -> ApiError {
+    ApiError::new(Code::Rejected, detail)
+}
+
+/// Runs file or process work on a blocking thread. Its error rejects the request.
+pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, String> + Send + 'static) -> ApiResult<T> {
+    tokio::task::spawn_blocking(work).await.map_err(ApiError::internal)?.map_err(rejected)
+}
+
+/// Whether programs get users of their own. All agents of an installation run as root, or none does.
+pub(crate) fn has_isolation() -> bool {
+    nix::unistd::geteuid().is_root()
+}
+
+/// Whether an environment, or the lack of one, means a zone other than dev/test.
+pub(crate) async fn is_production(app: &App, environment: Option<&str>) -> ApiResult<bool> {
+    Ok(team_and_zone(app, environment.unwrap_or_default(), None).await?.1 != DEV_TEST)
+}
+
+/// The key of a pipeline's secrets. No application can have a name with this prefix.
+pub(crate) fn pipeline_key(app: &App, pipeline: &str) -> ApiResult<ApplicationKey> {
+    dujiang_applications::application_key(app, &format!("dujiang-{pipeline}"))
+}
+
+/// An operation's result, or the default before it has one.
+pub(crate) fn result_of<T: DeserializeOwned + Default>(operation: &Operation) -> T {
+    operation.status.result.as_ref().and_then(|result| T::deserialize(result).ok()).unwrap_or_default()
+}
+
+/// Makes a step wait, and logs the reason if it is new.
+pub(crate) async fn wait(operation: &mut Operation, reason: impl Into<String>) -> Progress {
+    let (reason, events) = (reason.into(), &operation.status.events);
+    if !reason.is_empty() && events.len() < WAITING_EVENTS_MAX && events.last().is_none_or(|last| last.reason != reason) {
+        operation.status.log("waiting", reason, Timestamp::now());
+    } else {
+        tokio::time::sleep(WAIT_INTERVAL).await;
+    }
+    Progress::Waiting
+}
+
+/// An older and a newer approved, unfinished operation that `competes` with this one.
+pub(crate) fn competitors(app: &App, operation: &Operation, competes: impl Fn(&Operation) -> bool) -> [Option<Operation>; 2] {
+    let (cache, order) = (app.cache(), |it: &Operation| (it.metadata.created_at, it.metadata.uid.clone()));
+    let others = || cache.operations.values().filter(|it| it.status.state != OperationState::Awaiting && competes(it));
+    let newer = others().find(|it| order(it) > order(operation) && it.status.abort.is_none());
+    [others().find(|it| order(it) < order(operation)).cloned(), newer.cloned()]
+}

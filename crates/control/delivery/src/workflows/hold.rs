@@ -1,0 +1,39 @@
+//! The `lift-hold` workflow: resumes automatic promotion to a stage that was rolled back.
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::operation::Operation;
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_workflow::{Progress, Step};
+use dujiang_release::operation::LiftHold;
+use dujiang_release::pipeline::PipelineSpec;
+
+use crate::support::rejected;
+
+pub(super) struct LiftHoldWorkflow;
+
+#[async_trait]
+impl Workflow for LiftHoldWorkflow {
+    type Params = LiftHold;
+    type Step = ();
+
+    const STEPS: &'static [Step<()>] = &[Step::new((), "lift")];
+    const EXECUTION: Execution = Execution::Inline;
+    const ACTION: Option<Action> = Some(Action::ReleasesPromote);
+    const EVIDENCE: bool = false;
+
+    async fn admit(ctx: &mut Context, _: &Caller, LiftHold { pipeline, stage }: &LiftHold) -> ApiResult<Admission> {
+        let holder = ctx.app.require::<PipelineSpec>(pipeline).await?.status.stages.remove(stage).and_then(|it| it.held_by);
+        let holder = holder.ok_or_else(|| rejected(format!("{stage} of {pipeline} has neither a paused rollout nor a hold")))?;
+        Ok(Admission::new(format!("resume automatic promotion to {stage}, which {holder} rolled back")))
+    }
+
+    async fn run(ctx: &mut Context, params: &LiftHold, (): (), _: &mut Operation) -> ApiResult<Progress> {
+        let mut pipeline = ctx.app.require::<PipelineSpec>(&params.pipeline).await?;
+        pipeline.status.stages.entry(params.stage.clone()).or_default().held_by = None;
+        ctx.txn.save(&pipeline)?;
+        Ok(Progress::Done)
+    }
+}

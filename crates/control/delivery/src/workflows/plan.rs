@@ -1,0 +1,221 @@
+//! What a rollout will do: the verified release, the application's next spec, and the checks that must pass first.
+
+use std::time::Duration;
+
+use dujiang_access::Action;
+use dujiang_api::instances::InstanceTemplate;
+use dujiang_api::migration::MigrationSetSpec;
+use dujiang_api::operation::Params;
+use dujiang_api::platform::{Application, ApplicationSpec};
+use dujiang_api::validation::decode;
+use dujiang_api::{DcId, Kind as _};
+use dujiang_apiserver::error::{ApiError, ApiResult};
+use dujiang_apiserver::{App, admission};
+use dujiang_applications::check_privileges;
+use dujiang_artifact::Metadata;
+use dujiang_compliance::{subjects_of_resource, team_and_zone};
+use dujiang_release::migrations::check_compatible;
+use dujiang_release::operation::{Promote, PromoteInEmergency, RollBackRelease};
+use dujiang_release::pipeline::{Pipeline, PipelineSpec, Stage};
+use dujiang_release::project::{free_port, initial_spec, with_fields};
+use dujiang_release::release::{FreezeWindowSpec, Release, ReleaseSpec};
+use dujiang_standards::{Finding, SourceOptions};
+use dujiang_store::Txn;
+use jiff::Timestamp;
+use serde_json::{Value, json};
+
+use crate::artifacts;
+use crate::support::{has_isolation, is_production, rejected};
+
+/// Gives an approver one working day.
+const APPROVAL_TTL: Duration = Duration::from_secs(24 * 3600);
+const REASON_BYTES: std::ops::RangeInclusive<usize> = 10..=300;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum Mode {
+    Normal,
+    Emergency,
+    Rollback,
+}
+
+/// The parameters of one of the rollout workflows.
+pub(super) trait RolloutRequest: Params {
+    const MODE: Mode;
+    const ACTION: Action = Action::ReleasesPromote;
+
+    /// The release and the stage.
+    fn names(&self) -> (&str, &str);
+
+    /// What precedes the summary.
+    fn preamble(&self) -> ApiResult<String> {
+        Ok(String::new())
+    }
+}
+
+impl RolloutRequest for Promote {
+    const MODE: Mode = Mode::Normal;
+
+    fn names(&self) -> (&str, &str) {
+        (&self.release, &self.stage)
+    }
+}
+
+impl RolloutRequest for PromoteInEmergency {
+    const MODE: Mode = Mode::Emergency;
+    const ACTION: Action = Action::ReleasesEmergency;
+
+    fn names(&self) -> (&str, &str) {
+        (&self.release, &self.stage)
+    }
+
+    fn preamble(&self) -> ApiResult<String> {
+        let is_valid = REASON_BYTES.contains(&self.reason.trim().len());
+        let preamble = is_valid.then(|| format!("EMERGENCY without approval ({}): ", self.reason));
+        preamble.ok_or_else(|| ApiError::invalid("params.reason: must name the incident in 10 to 300 bytes"))
+    }
+}
+
+impl RolloutRequest for RollBackRelease {
+    const MODE: Mode = Mode::Rollback;
+
+    fn names(&self) -> (&str, &str) {
+        (&self.release, &self.stage)
+    }
+}
+
+/// The stored resources that a rollout concerns.
+pub(super) struct Records {
+    pub(super) pipeline: Pipeline,
+    pub(super) stage: Stage,
+    pub(super) release: Release,
+    pub(super) application: Option<Application>,
+}
+
+impl Records {
+    pub(super) async fn load(app: &App, (release, stage): (&str, &str)) -> ApiResult<Self> {
+        let release = app.require::<ReleaseSpec>(release).await?;
+        let pipeline = app.require::<PipelineSpec>(&release.spec.pipeline).await?;
+        let stage = pipeline.spec.stage(stage).map_err(ApiError::invalid)?.0.clone();
+        let application = app.resources.get::<ApplicationSpec>(stage.application.as_str()).await?;
+        Ok(Self { pipeline, stage, release, application })
+    }
+
+    pub(super) fn application(&self) -> ApiResult<&Application> {
+        self.application.as_ref().ok_or_else(|| rejected(format!("{} was deleted", self.stage.application)))
+    }
+
+    /// The release in the application's spec.
+    pub(super) fn running(&self) -> Option<&str> {
+        Some(&self.application.as_ref()?.spec.release.as_ref()?.name)
+    }
+
+    /// How long an approval may take, if the rollout needs one.
+    pub(super) async fn approval(&self, app: &App, mode: Mode) -> ApiResult<Option<Duration>> {
+        Ok((mode == Mode::Normal && is_production(app, self.stage.environment.as_deref()).await?).then_some(APPROVAL_TTL))
+    }
+
+    /// Checks the order of the stages and the freeze windows.
+    async fn check_admissible(&self, app: &App, mode: Mode) -> ApiResult<()> {
+        let (name, stage, status) = (self.release.name(), &self.stage.name, &self.release.status);
+        if self.running() == Some(name) && status.is_verified(stage) {
+            return Err(rejected(format!("{stage} already runs {name}")));
+        }
+        if mode == Mode::Rollback {
+            let is_previous = self.pipeline.status.stages.get(stage).is_some_and(|it| it.previous.as_deref() == Some(name));
+            return if is_previous { Ok(()) } else { Err(rejected(format!("{name} is not the previous release of {stage}; promote it instead"))) };
+        }
+        if let Some(previous) = self.pipeline.spec.stage(stage).map_err(rejected)?.1.filter(|previous| !status.is_verified(&previous.name)) {
+            return Err(rejected(format!("{name} is not verified in {0}; promote it to {0} first", previous.name)));
+        }
+        let windows = if self.approval(app, mode).await?.is_some() { app.resources.list::<FreezeWindowSpec>().await? } else { Vec::new() };
+        match windows.iter().find(|window| window.spec.covers(self.pipeline.name(), Timestamp::now())) {
+            Some(it) => Err(rejected(format!("changes are frozen until {:.0} ({}); an operator can use --emergency", it.spec.until, it.spec.reason))),
+            None => Ok(()),
+        }
+    }
+}
+
+/// A verified release, applied to a stage.
+pub(super) struct Plan {
+    pub(super) metadata: Metadata,
+    /// The application's spec once the rollout is final.
+    pub(super) spec: ApplicationSpec,
+}
+
+impl Plan {
+    pub(super) async fn new(app: &App, Records { stage, release, application, .. }: &Records) -> ApiResult<Self> {
+        let metadata = artifacts::metadata(app, &release.spec).await?;
+        let mut project = metadata.project().map_err(rejected)?;
+        project.environment.clone_from(&stage.environment);
+        project.hostnames = stage.hostnames.clone().unwrap_or(project.hostnames);
+        project.services = stage.services.clone().unwrap_or(project.services);
+        project.env.extend(stage.env.clone());
+        let template = InstanceTemplate { release: Some(release.spec.to_ref()), files: metadata.inline_files(), ..project.template() };
+        let base = if let Some(application) = application {
+            if application.spec.environment != stage.environment {
+                return Err(rejected(format!("{} is not in the environment of the stage {}", stage.application, stage.name)));
+            }
+            json!(application.spec)
+        } else {
+            let port = free_port(&app.resources.list::<ApplicationSpec>().await?).ok_or_else(|| rejected("no port is free for another application"))?;
+            initial_spec(port, &app.cache().datacenters.keys().map(DcId::as_str).collect::<Vec<_>>())
+        };
+        let spec: ApplicationSpec = decode("spec", &with_fields(base, &project.fields(&template))).map_err(|error| vec![error])?;
+        if !release.spec.privileged {
+            let denied = |error: ApiError| rejected(format!("{} was not created with an operator certificate: {}", release.name(), error.0.detail));
+            check_privileges(&spec, application.as_ref().map(|it| &it.spec), has_isolation()).map_err(denied)?;
+        }
+        Ok(Self { metadata, spec })
+    }
+
+    /// Runs every check that precedes a rollout, and changes nothing. Also returns the findings that do not block it.
+    pub(super) async fn checked(app: &App, records: &Records, mode: Mode) -> ApiResult<(Self, Vec<Finding>)> {
+        records.check_admissible(app, mode).await?;
+        let (plan, name) = (Self::new(app, records).await?, records.stage.application.as_str());
+        put(app, name, &plan.spec).await?;
+        let stored = app.resources.get::<MigrationSetSpec>(name).await?.map(|set| set.spec.migrations).unwrap_or_default();
+        check_compatible(&plan.metadata.migrations().map_err(rejected)?, &stored).map_err(rejected)?;
+        if mode == Mode::Rollback {
+            return Ok((plan, Vec::new()));
+        }
+        let environment = records.stage.environment.clone();
+        let running = match records.running() {
+            // A damaged release must not block its replacement.
+            Some(running) => artifacts::metadata(app, &app.require::<ReleaseSpec>(running).await?.spec).await.ok(),
+            None => None,
+        };
+        let options = SourceOptions {
+            name: Some(records.pipeline.name().to_owned()),
+            zone: Some(team_and_zone(app, environment.as_deref().unwrap_or_default(), None).await?.1),
+            environment,
+            previous_openapi: running.and_then(|running| running.openapi()),
+        };
+        let subjects = subjects_of_resource(app, admission::new_object(name, plan.spec.clone()).to_document(), None).await?;
+        let findings = artifacts::check_standards(app, &plan.metadata, options, subjects).await?;
+        Ok((plan, findings))
+    }
+
+    /// The differences from what runs, for the approver.
+    pub(super) async fn describe(&self, app: &App, records: &Records) -> ApiResult<String> {
+        let (Records { stage, release, application, .. }, name) = (records, records.release.name());
+        let ReleaseSpec { provenance, tests, .. } = &release.spec;
+        let mut parts = vec![format!("roll {name} out to {} ({})", stage.name, stage.application)];
+        let running = app.resources.get::<ReleaseSpec>(records.running().unwrap_or("none")).await?;
+        let before = running.map(|it| format!("{:.12} ({}) → ", it.spec.provenance.commit, it.name())).unwrap_or_default();
+        parts.push(format!("commit {before}{:.12}, {} tests passed", provenance.commit, tests.passed));
+        let (old, new) = (json!(application.as_ref().map(|it| &it.spec)), json!(self.spec));
+        let fields: std::collections::BTreeSet<_> = [&old, &new].into_iter().filter_map(Value::as_object).flat_map(|it| it.keys()).collect();
+        let changed = fields.into_iter().filter(|field| application.is_some() && *field != "release" && old[field] != new[field]);
+        parts.extend(changed.map(|field| format!("{field}: {:.120} → {:.120}", old[field].to_string(), new[field].to_string())));
+        let stored = app.resources.get::<MigrationSetSpec>(stage.application.as_str()).await?.map(|set| set.spec.migrations).unwrap_or_default();
+        for migration in self.metadata.migrations().map_err(rejected)?.iter().filter(|it| !stored.contains(it)).rev().take(10).collect::<Vec<_>>().into_iter().rev() {
+            parts.push(format!("{} migration {}", if migration.is_contract() { "contract" } else { "expand" }, migration.version));
+        }
+        Ok(parts.join("; "))
+    }
+}
+
+/// Admits a spec of an application, and returns the transaction that stores it.
+pub(super) async fn put(app: &App, name: &str, spec: &ApplicationSpec) -> ApiResult<Txn> {
+    admission::prepare(app, ApplicationSpec::PLURAL, name, &json!({"spec": spec})).await
+}

@@ -1,0 +1,76 @@
+//! Applies a release's expand or contract migrations to an application's units, with the `fleet` workflow.
+
+use dujiang_api::Kind as _;
+use dujiang_api::migration::MigrationSetSpec;
+use dujiang_api::operation::{Operation, OperationSpec, OperationState};
+use dujiang_api::unit::Phase;
+use dujiang_apiserver::admission;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::{Context, child_operation};
+use dujiang_database::operation::{FleetJob, FleetOperation, MigrationPlan};
+use dujiang_release::migrations::expand_count;
+use dujiang_release::operation::RolloutProgress;
+use dujiang_workflow::Progress;
+use jiff::Timestamp;
+use serde_json::json;
+
+use super::plan::Records;
+use crate::artifacts;
+use crate::support::{rejected, wait};
+
+const LOCK_TIMEOUT_MS: u32 = 500;
+const WAVE_SIZE: u16 = 8;
+
+/// `is_final` includes the contract migrations.
+pub(super) async fn migrate(ctx: &mut Context, records: &Records, is_final: bool, progress: &mut RolloutProgress, operation: &mut Operation) -> ApiResult<Progress> {
+    let (app, id) = (&ctx.app.clone(), &records.stage.application);
+    if let Some(name) = progress.migration.clone() {
+        let child = app.require::<OperationSpec>(&name).await?.status;
+        if child.state == OperationState::Failed {
+            let cause = child.events.iter().find(|event| event.name == "error").or(child.events.last());
+            return Err(rejected(format!("{name} failed: {}", cause.map_or("", |event| &event.reason))));
+        }
+        progress.migration.take_if(|_| child.state.is_finished());
+        return Ok(if child.state.is_finished() { Progress::Done } else { wait(operation, "").await });
+    }
+    let mut migrations = artifacts::metadata(app, &records.release.spec).await?.migrations().map_err(rejected)?;
+    if migrations.is_empty() {
+        return Ok(Progress::Done);
+    }
+    let phases: Vec<Phase> = app.cache().units.values().filter(|it| it.spec.application == *id).map(|it| it.status.phase.clone()).collect();
+    if phases.is_empty() && !records.application()?.spec.database {
+        return Err(rejected(format!("the release has migrations, but {id} has no database; set `database: true`")));
+    }
+    if phases.is_empty() || phases.contains(&Phase::Initializing) {
+        return Ok(wait(operation, "creating the database").await);
+    }
+    let mut applied = i32::MAX;
+    for state in dujiang_databases::schema_states(app, id.as_str()).await.into_values() {
+        match state {
+            Ok(state) => applied = applied.min(state.applied.keys().last().copied().unwrap_or(0)),
+            Err(cause) => return Ok(wait(operation, cause).await),
+        }
+    }
+    if !is_final && !progress.is_first {
+        migrations.truncate(expand_count(&migrations, applied).map_err(rejected)?);
+    }
+    let stored = app.resources.get::<MigrationSetSpec>(id.as_str()).await?;
+    let Some(last) = migrations.last().map(|it| it.version) else { return Ok(Progress::Done) };
+    // An older release adds nothing, and admission rejects an edited or replaced migration.
+    let is_known = stored.as_ref().is_some_and(|set| set.spec.migrations.starts_with(&migrations));
+    if is_known && last <= applied {
+        return Ok(Progress::Done);
+    }
+    let Some(set) = stored.filter(|set| set.spec.migrations == migrations) else {
+        ctx.txn = admission::prepare(app, MigrationSetSpec::PLURAL, id.as_str(), &json!({"spec": MigrationSetSpec { migrations }})).await?;
+        operation.status.log("migrations", format!("{id} is to have the schema version {last}"), Timestamp::now());
+        return Ok(Progress::Waiting);
+    };
+    let plan = MigrationPlan { application: id.clone(), revision: set.metadata.revision, lock_timeout_ms: LOCK_TIMEOUT_MS };
+    let spec = OperationSpec::new(&FleetOperation { selector: String::new(), job: FleetJob::Migrate(plan), wave_size: WAVE_SIZE });
+    let child = child_operation(operation, spec, &format!("migrate {id} to version {last}"));
+    ctx.txn.save(&child)?;
+    operation.status.log(if is_final { "contract" } else { "expand" }, format!("{} migrates {id} to version {last}", child.name()), Timestamp::now());
+    progress.migration = Some(child.metadata.name);
+    Ok(Progress::Waiting)
+}

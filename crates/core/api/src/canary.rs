@@ -1,0 +1,113 @@
+//! A revision that runs beside the stable one: who is routed to it, and what the gateways measure.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::UnitId;
+
+/// The header in which a client or a front end names the customer of a request that has no routing key.
+pub const HEADER_CUSTOMER: &str = "x-customer-id";
+/// The header whose value, the UID of a rollout, selects its canary.
+pub const HEADER_PREVIEW: &str = "x-canary-preview";
+/// The header with which a gateway's readiness probe tells an instance that it is stable, and may do background work.
+pub const HEADER_STABLE: &str = "dujiang-stable";
+/// Set for an instance on the SDK that must wait for [`HEADER_STABLE`].
+pub const ENV_SUPERVISED: &str = "DUJIANG_SUPERVISED";
+
+/// The canary of an application.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Canary {
+    /// Its revision.
+    pub revision: u64,
+    /// Whether all its instances on reporting hosts are ready.
+    pub is_ready: bool,
+    /// The requests that it receives.
+    pub traffic: CanaryTraffic,
+}
+
+/// Selects the requests of a canary: those that match any field.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CanaryTraffic {
+    /// Identifies a period of measurement. Gateways restart their counters when it increases.
+    pub window: u64,
+    /// A percentage of the customers. A higher one includes those of a lower one.
+    pub percent: u8,
+    /// The customers of these units.
+    pub units: Vec<UnitId>,
+    /// The members of these cohorts.
+    pub cohorts: Vec<Cohort>,
+}
+
+/// The customers whose requests have one of some values in a header, or in a claim of their access token.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Cohort {
+    /// The header's name in lower case.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub header: Option<String>,
+    /// The name of a string claim. The gateway does not verify the token; the application does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub claim: Option<String>,
+    /// The values.
+    pub values: Vec<String>,
+}
+
+/// The responses of one application's instances since the start of a window.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct CanarySample {
+    /// The window.
+    pub window: u64,
+    /// From the stable revision.
+    pub stable: TrackSample,
+    /// From the canary.
+    pub canary: TrackSample,
+}
+
+/// The responses of one revision. A retry counts as a further request.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TrackSample {
+    /// Requests with a 5xx status or without a response.
+    pub errors: u64,
+    /// All requests, by the upper bound of their latency bucket in milliseconds.
+    pub latency_ms: BTreeMap<u32, u64>,
+}
+
+impl TrackSample {
+    /// The number of requests.
+    pub fn requests(&self) -> u64 {
+        self.slower_than(0)
+    }
+
+    /// The requests in the buckets above `bound_ms`.
+    pub fn slower_than(&self, bound_ms: u32) -> u64 {
+        let slower = self.latency_ms.iter().filter(|(bound, _)| **bound > bound_ms);
+        slower.fold(0, |sum, (_, count)| sum.saturating_add(*count))
+    }
+
+    /// The upper bound of the bucket that holds the 95th percentile; 0 without requests.
+    pub fn p95_ms(&self) -> u32 {
+        let slowest = self.requests() / 20;
+        self.latency_ms.keys().copied().find(|bound| self.slower_than(*bound) <= slowest).unwrap_or_default()
+    }
+
+    /// Adds another sample.
+    pub fn add(&mut self, other: &Self) {
+        self.errors = self.errors.saturating_add(other.errors);
+        for (bound, count) in &other.latency_ms {
+            let sum = self.latency_ms.entry(*bound).or_default();
+            *sum = sum.saturating_add(*count);
+        }
+    }
+
+    /// The requests since an earlier reading; `None` if a counter was reset.
+    pub fn since(&self, earlier: &Self) -> Option<Self> {
+        let mut latency_ms = self.latency_ms.clone();
+        for (bound, before) in &earlier.latency_ms {
+            let count = latency_ms.entry(*bound).or_default();
+            *count = count.checked_sub(*before)?;
+        }
+        Some(Self { errors: self.errors.checked_sub(earlier.errors)?, latency_ms })
+    }
+}

@@ -1,0 +1,305 @@
+//! Compares a canary with the stable version during one step of a rollout.
+//!
+//! A step fails only on statistical evidence that persists, and passes only on a sufficient sample without a measured
+//! regression. Anything else waits, until a timeout.
+
+use dujiang_api::canary::TrackSample;
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Standard deviations of the canary's lower confidence bound: one-sided 0.1 %, because it is tested repeatedly.
+const Z_CANARY: f64 = 3.1;
+/// Standard deviations of the stable version's upper confidence bound.
+const Z_STABLE: f64 = 1.0;
+/// The increase of the share of slow requests that is tolerated.
+const SLOW_TOLERANCE: f64 = 0.05;
+/// No request below this latency counts as slow.
+const SLOW_MS_MIN: u32 = 100;
+/// How long a failure must persist. It exceeds the time until a failover starts, which discards the sample.
+const CONFIRMATION: SignedDuration = SignedDuration::from_secs(5);
+/// The latest requests are also tested alone, so that a long step cannot dilute a failure. They span one or two of these.
+const RECENT: SignedDuration = SignedDuration::from_secs(15);
+
+/// The limits of a canary.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct AnalysisSpec {
+    /// The fewest requests that the canary must serve in each step.
+    pub min_requests: u32,
+    /// By how many percentage points its share of 5xx responses may exceed the stable version's.
+    pub max_error_increase: f64,
+    /// A request is slow beyond this multiple of the stable version's p95 latency, and beyond 100 ms.
+    pub max_latency_ratio: u32,
+    /// Seconds after a step's duration at which it fails unless it has passed.
+    pub timeout_s: u32,
+    /// The application's own checks.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub checks: Vec<MetricCheck>,
+}
+
+impl Default for AnalysisSpec {
+    fn default() -> Self {
+        Self { min_requests: 100, max_error_increase: 1.0, max_latency_ratio: 2, timeout_s: 600, checks: Vec::new() }
+    }
+}
+
+/// A PromQL query that must yield one number within its limits.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct MetricCheck {
+    /// Its name.
+    pub name: String,
+    /// The query, in which `$instances` is replaced by the label matchers of one revision.
+    pub query: String,
+    /// The least value of the canary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub min: Option<f64>,
+    /// The greatest value of the canary.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max: Option<f64>,
+    /// The greatest multiple of the stable version's value.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub max_ratio: Option<f64>,
+}
+
+impl AnalysisSpec {
+    /// Returns `FIELD: MESSAGE` for each error.
+    pub(crate) fn validate(&self) -> Vec<String> {
+        let has_limit = |check: &MetricCheck| check.min.or(check.max).or(check.max_ratio).is_some();
+        let rules = [
+            (self.min_requests >= 10, "min_requests: must be at least 10"),
+            ((0.0..=10.0).contains(&self.max_error_increase), "max_error_increase: must be between 0 and 10"),
+            ((1..=100).contains(&self.max_latency_ratio), "max_latency_ratio: must be between 1 and 100"),
+            (self.checks.len() <= 8 && self.checks.iter().all(has_limit), "checks: at most 8 are allowed, each with min, max or max_ratio"),
+        ];
+        rules.iter().filter(|(is_valid, _)| !is_valid).map(|(_, message)| (*message).to_owned()).collect()
+    }
+}
+
+/// What is known about the current window.
+#[derive(Debug, Clone, Default)]
+pub struct Observation {
+    /// The stable version's requests.
+    pub stable: TrackSample,
+    /// The canary's requests.
+    pub canary: TrackSample,
+    /// Each check's values for the canary and the stable version; `None` unless the query yielded exactly one.
+    pub checks: Vec<[Option<f64>; 2]>,
+    /// Why a canary instance has exited.
+    pub crash: Option<String>,
+}
+
+/// The decision about a step.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Decision {
+    /// It continues, for this reason.
+    Wait(String),
+    /// The canary is as good as the stable version.
+    Pass,
+    /// The canary must be rolled back, for this reason.
+    Fail(String),
+}
+
+/// The state and the evidence of one step.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+pub struct StepAnalysis {
+    /// Its customers.
+    pub description: String,
+    /// When it started.
+    #[schema(value_type = String, format = DateTime)]
+    pub started_at: Timestamp,
+    /// The start of the current window. Its Unix time in milliseconds identifies the window.
+    #[schema(value_type = String, format = DateTime)]
+    pub window_at: Timestamp,
+    /// The sum of the epochs of the application's units at that time.
+    pub epochs: u64,
+    /// The stable version's requests in the window or, if they are too few, including those of earlier steps.
+    pub stable: TrackSample,
+    /// The canary's requests in the window.
+    pub canary: TrackSample,
+    /// Whether it has passed.
+    pub is_passed: bool,
+    /// Why it has not passed.
+    pub note: String,
+    #[schema(value_type = Option<String>, format = DateTime)]
+    failing_since: Option<Timestamp>,
+    /// The canary's counters at the last two multiples of 15 seconds.
+    marks: Vec<TrackSample>,
+    marked: i64,
+}
+
+impl StepAnalysis {
+    /// Starts a step.
+    pub fn new(description: String, epochs: u64, now: Timestamp) -> Self {
+        Self { description, started_at: now, window_at: now, epochs, ..Self::default() }
+    }
+
+    /// The identifier of the window.
+    pub fn window(&self) -> u64 {
+        self.window_at.as_millisecond().unsigned_abs()
+    }
+
+    /// Discards the sample, because a move or a failover has affected it.
+    pub fn restart(&mut self, epochs: u64, now: Timestamp) {
+        *self = Self { started_at: self.started_at, is_passed: self.is_passed, ..Self::new(self.description.clone(), epochs, now) };
+    }
+
+    /// Evaluates the window. `baseline` holds the stable version's requests of the previous step.
+    pub fn evaluate(&mut self, spec: &AnalysisSpec, duration_s: u32, seen: Observation, baseline: &TrackSample, now: Timestamp) -> Decision {
+        let (elapsed, duration) = (now.duration_since(self.window_at), SignedDuration::from_secs(duration_s.into()));
+        (self.stable, self.canary) = (seen.stable, seen.canary);
+        if self.stable.requests() < spec.min_requests.into() {
+            self.stable.add(baseline);
+        }
+        if elapsed.as_secs() / RECENT.as_secs() > self.marked {
+            self.marked = elapsed.as_secs() / RECENT.as_secs();
+            self.marks.push(self.canary.clone());
+            self.marks.drain(..self.marks.len().saturating_sub(2));
+        }
+        let recent = self.marks.first().and_then(|mark| self.canary.since(mark));
+        let checks: Vec<_> = spec.checks.iter().zip(&seen.checks).map(|(check, values)| check.violation(*values)).collect();
+        let proven = |canary: &TrackSample| regression(spec, canary, &self.stable, Z_CANARY, Z_STABLE);
+        let failure = proven(&self.canary).or_else(|| proven(recent.as_ref()?));
+        let failure = seen.crash.or(failure).or_else(|| checks.iter().find_map(|it| it.clone().ok()?));
+        if let Some(reason) = failure {
+            let is_confirmed = now.duration_since(*self.failing_since.get_or_insert(now)) >= CONFIRMATION;
+            self.note.clone_from(&reason);
+            return if is_confirmed { Decision::Fail(reason) } else { Decision::Wait(reason) };
+        }
+        self.failing_since = None;
+        let requests = self.canary.requests();
+        let doubt = (requests < spec.min_requests.into())
+            .then(|| format!("missing data: the canary has served {requests} of {} requests", spec.min_requests))
+            .or_else(|| checks.into_iter().find_map(Result::err))
+            .or_else(|| regression(spec, &self.canary, &self.stable, 0.0, 0.0));
+        self.note = doubt.clone().unwrap_or_default();
+        match doubt {
+            _ if self.is_passed => Decision::Pass,
+            Some(reason) if elapsed > duration + SignedDuration::from_secs(spec.timeout_s.into()) => Decision::Fail(reason),
+            Some(reason) => Decision::Wait(reason),
+            None if elapsed < duration => Decision::Wait(format!("healthy after {requests} requests")),
+            None => Decision::Pass,
+        }
+    }
+}
+
+impl MetricCheck {
+    /// The violated limit, if any. Fails if a value that it needs is missing or not finite.
+    fn violation(&self, values: [Option<f64>; 2]) -> Result<Option<String>, String> {
+        let [canary, stable] = values.map(|value| value.filter(|it| it.is_finite()));
+        let missing = || format!("missing data: the query of {} does not yield one number", self.name);
+        let canary = canary.ok_or_else(missing)?;
+        let relative = self.max_ratio.map(|ratio| stable.map(|stable| ratio * stable).ok_or_else(missing)).transpose()?;
+        let above = self.max.into_iter().chain(relative).find(|max| canary > *max).map(|max| format!("above {max}"));
+        let below = self.min.filter(|min| canary < *min).map(|min| format!("below {min}"));
+        Ok(above.or(below).map(|limit| format!("{} is {canary}, {limit}", self.name)))
+    }
+}
+
+/// Describes the first limit that the canary exceeds, given the width of each confidence interval.
+fn regression(spec: &AnalysisSpec, canary: &TrackSample, stable: &TrackSample, z_canary: f64, z_stable: f64) -> Option<String> {
+    let (total, stable_total) = (canary.requests(), stable.requests());
+    let exceeds = |count, stable_count, tolerance: f64| {
+        wilson(count, total, -z_canary) > wilson(stable_count, stable_total, z_stable) + tolerance
+    };
+    let describe = |count, stable_count, what: &str| {
+        format!("{count} of the canary's {total} requests {what}, and {stable_count} of the stable version's {stable_total}")
+    };
+    if exceeds(canary.errors, stable.errors, spec.max_error_increase / 100.0) {
+        return Some(describe(canary.errors, stable.errors, "failed"));
+    }
+    let slow_ms = stable.p95_ms().saturating_mul(spec.max_latency_ratio).max(SLOW_MS_MIN);
+    // A bucket counts only if all its requests are slow. The gateway's bounds are at most 2.5 times apart.
+    let [slow, stable_slow] = [canary, stable].map(|sample| sample.slower_than((slow_ms / 2).saturating_mul(5) - 1));
+    (stable_total > 0 && exceeds(slow, stable_slow, SLOW_TOLERANCE)).then(|| describe(slow, stable_slow, &format!("took more than {slow_ms} ms")))
+}
+
+/// A bound of the Wilson score interval (Wilson, 1927) of `count / total`: the upper one for a positive `z`. 0 without a sample.
+#[expect(clippy::cast_precision_loss, reason = "request counts are far below 2^52")]
+fn wilson(count: u64, total: u64, z: f64) -> f64 {
+    if total == 0 {
+        return 0.0;
+    }
+    let (n, p) = (total as f64, count.min(total) as f64 / total as f64);
+    (p + z * z / (2.0 * n) + z * (p * (1.0 - p) / n + z * z / (4.0 * n * n)).sqrt()) / (1.0 + z * z / n)
+}
+
+#[cfg(test)]
+mod tests {
+    use rand::{RngExt as _, SeedableRng as _};
+    use rand_chacha::ChaCha8Rng;
+
+    use super::*;
+
+    /// The error rate and the usual latency of a version.
+    type Behavior = (f64, u32);
+    const HEALTHY: Behavior = (0.005, 25);
+
+    fn second(second: i64) -> Timestamp {
+        Timestamp::from_second(second).unwrap()
+    }
+
+    /// Simulates a step of 30 seconds with 20 canary and 180 stable requests per second, and returns its first decision after `earliest`.
+    fn simulate(seed: u64, earliest: i64, canary: impl Fn(i64) -> Behavior) -> (i64, Decision) {
+        let (mut random, mut seen) = (ChaCha8Rng::seed_from_u64(seed), Observation::default());
+        let mut step = StepAnalysis::new(String::new(), 0, second(0));
+        for now in 1.. {
+            for (sample, count, (errors, latency_ms)) in [(&mut seen.canary, 20, canary(now)), (&mut seen.stable, 180, HEALTHY)] {
+                for _ in 0..count {
+                    sample.errors += u64::from(random.random_bool(errors));
+                    *sample.latency_ms.entry(if random.random_bool(0.03) { 500 } else { latency_ms }).or_default() += 1;
+                }
+            }
+            match step.evaluate(&AnalysisSpec::default(), 30, seen.clone(), &TrackSample::default(), second(now)) {
+                Decision::Pass if now < earliest => step.is_passed = true,
+                Decision::Wait(_) => {}
+                decision => return (now, decision),
+            }
+        }
+        unreachable!()
+    }
+
+    #[test]
+    fn identical_build_always_passes() {
+        for seed in 0..300 {
+            assert_eq!(simulate(seed, 0, |_| HEALTHY).1, Decision::Pass, "seed {seed}");
+        }
+    }
+
+    #[test]
+    fn failing_or_slow_canary_is_rolled_back_quickly() {
+        for (seed, (behavior, cause)) in (0..100).zip([((0.2, 25), "failed"), ((0.005, 500), "took more than")].into_iter().cycle()) {
+            let (at, decision) = simulate(seed, 0, |_| behavior);
+            assert!(at <= 12 && matches!(&decision, Decision::Fail(reason) if reason.contains(cause)), "{at} {decision:?}");
+        }
+    }
+
+    #[test]
+    fn canary_that_waits_for_a_person_can_still_fail() {
+        let (at, decision) = simulate(1, i64::MAX, |now| if now < 600 { HEALTHY } else { (0.2, 25) });
+        assert!((600..620).contains(&at) && matches!(decision, Decision::Fail(_)), "{at} {decision:?}");
+    }
+
+    #[test]
+    fn missing_data_never_passes() {
+        let check = MetricCheck { name: "declines".to_owned(), max_ratio: Some(2.0), ..MetricCheck::default() };
+        let spec = AnalysisSpec { checks: vec![check], ..AnalysisSpec::default() };
+        for (requests, values, expected) in [
+            (100, [Some(2.0), Some(1.0)], ""),
+            (100, [Some(3.0), Some(1.0)], "declines is 3, above 2"),
+            (0, [Some(1.0), Some(1.0)], "missing data"),
+            (100, [None, Some(1.0)], "missing data"),
+            (100, [Some(f64::NAN), Some(1.0)], "missing data"),
+            (100, [Some(1.0), Some(f64::INFINITY)], "missing data"),
+        ] {
+            let canary = TrackSample { errors: 0, latency_ms: [(25, requests)].into() };
+            let seen = Observation { canary, checks: vec![values], ..Observation::default() };
+            let mut step = StepAnalysis::new(String::new(), 0, second(0));
+            match [1, 700].map(|now| step.evaluate(&spec, 0, seen.clone(), &TrackSample::default(), second(now))) {
+                [Decision::Wait(_), Decision::Fail(reason)] => assert!(!expected.is_empty() && reason.starts_with(expected), "{reason}"),
+                decisions => assert_eq!((decisions, expected), ([Decision::Pass, Decision::Pass], "")),
+            }
+        }
+    }
+}

@@ -1,0 +1,75 @@
+//! The messages about a pipeline run between the control plane, an agent and its runner.
+
+use std::collections::BTreeMap;
+
+use dujiang_api::protocol::Secret;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use utoipa::ToSchema;
+
+use crate::pipeline::GitSource;
+use crate::release::TestSummary;
+
+/// Access to a pipeline's repository.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct Repository {
+    /// The pipeline.
+    pub pipeline: String,
+    /// The branch.
+    pub source: GitSource,
+    /// The password for HTTP authentication.
+    pub token: Option<Secret>,
+}
+
+/// Starts a run.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+pub struct BuildRequest {
+    /// The repository.
+    pub repository: Repository,
+    /// The commit.
+    pub commit: String,
+    /// Environment variables of the steps, which the log masks.
+    pub secrets: BTreeMap<String, Secret>,
+    /// The standards and waivers in force.
+    pub rulebook: Value,
+    /// The environment whose tenant's standards also apply.
+    pub environment: Option<String>,
+}
+
+/// The progress of a run, which is the result of its operation.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct BuildProgress {
+    /// The host that runs it.
+    pub host: String,
+    /// The commit.
+    pub commit: String,
+    /// The steps that have started.
+    pub steps: Vec<BuildStepStatus>,
+    /// Whether the package is complete.
+    pub is_packaged: bool,
+    /// Why it failed.
+    pub error: Option<String>,
+    /// The release that it created.
+    pub release: Option<String>,
+}
+
+/// One step of a run.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BuildStepStatus {
+    /// Its name.
+    pub name: String,
+    /// Its duration once it has succeeded.
+    pub duration_ms: Option<u64>,
+    /// Its test results.
+    pub tests: Option<TestSummary>,
+}
+
+/// A part of a run's log.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct BuildLog {
+    /// Complete lines.
+    pub text: String,
+    /// The offset in bytes at which the next part starts.
+    pub next: u64,
+}

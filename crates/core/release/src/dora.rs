@@ -1,0 +1,71 @@
+//! The four delivery metrics of DORA's *Accelerate State of DevOps* reports, for a pipeline's last stage.
+
+use jiff::{SignedDuration, Timestamp};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// Deployments that a pipeline's status keeps.
+pub const DEPLOYMENTS_MAX: usize = 300;
+const PERIOD: SignedDuration = SignedDuration::from_hours(30 * 24);
+
+/// A change that has reached customers.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct Deployment {
+    /// The release.
+    pub release: String,
+    /// When it first served customers.
+    #[schema(value_type = String, format = DateTime)]
+    pub at: Timestamp,
+    /// Seconds from its commit until its rollout was final; absent if it never was.
+    pub lead_time_s: Option<i64>,
+    /// Seconds from `at` until it was rolled back; absent if it was not.
+    pub recovery_s: Option<i64>,
+}
+
+/// The metrics of the last 30 days. A metric without data is absent.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct DeliveryMetrics {
+    /// Rollouts that became final.
+    pub deployments: usize,
+    /// The median time in seconds from commit to final rollout.
+    pub lead_time_s: Option<i64>,
+    /// The percentage of the changes that were rolled back after they had reached customers.
+    pub failure_percent: Option<usize>,
+    /// The median time in seconds for which those changes served customers.
+    pub recovery_s: Option<i64>,
+}
+
+impl DeliveryMetrics {
+    /// Computes the metrics.
+    pub fn of(deployments: &[Deployment], now: Timestamp) -> Self {
+        let recent = || deployments.iter().filter(|it| now.duration_since(it.at) <= PERIOD);
+        let sorted = |field: fn(&Deployment) -> Option<i64>| {
+            let mut values: Vec<i64> = recent().filter_map(field).collect();
+            values.sort_unstable();
+            values
+        };
+        let (lead_times, recoveries) = (sorted(|it| it.lead_time_s), sorted(|it| it.recovery_s));
+        let median = |values: &[i64]| values.get(values.len() / 2).copied();
+        Self {
+            deployments: lead_times.len(),
+            lead_time_s: median(&lead_times),
+            failure_percent: (recoveries.len() * 100).checked_div(recent().count()),
+            recovery_s: median(&recoveries),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn covers_thirty_days() {
+        let day = |day: i64| Timestamp::from_second(day * 86_400).unwrap();
+        let all = [(0, Some(999), Some(999)), (20, Some(30), None), (21, None, Some(8)), (22, Some(10), None), (23, Some(20), Some(8))]
+            .map(|(at, lead_time_s, recovery_s)| Deployment { release: String::new(), at: day(at), lead_time_s, recovery_s });
+        let expected = DeliveryMetrics { deployments: 3, lead_time_s: Some(20), failure_percent: Some(50), recovery_s: Some(8) };
+        assert_eq!(DeliveryMetrics::of(&all, day(40)), expected);
+        assert_eq!(DeliveryMetrics::of(&all, day(99)).failure_percent, None);
+    }
+}

@@ -1,0 +1,19 @@
+//! The model of delivery: projects, pipelines, releases, canary analysis and delivery metrics. It performs no I/O.
+
+pub mod analysis;
+pub mod build;
+pub mod dora;
+pub mod migrations;
+pub mod operation;
+pub mod pipeline;
+pub mod project;
+pub mod release;
+
+/// Adds the kinds of delivery, each after those that it refers to.
+pub fn register(registry: &mut dujiang_api::Registry) {
+    registry.register::<release::RegistrySpec>();
+    registry.register::<pipeline::PipelineSpec>();
+    registry.register::<pipeline::PipelineSecretSpec>();
+    registry.register::<release::ReleaseSpec>();
+    registry.register::<release::FreezeWindowSpec>();
+}

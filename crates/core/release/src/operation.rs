@@ -1,0 +1,81 @@
+//! The parameters and results of the delivery workflows.
+
+use dujiang_api::operation::{OperationSpec, Target};
+use dujiang_api::{Kind as _, params};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::analysis::StepAnalysis;
+use crate::pipeline::PipelineSpec;
+use crate::release::pipeline_of;
+
+/// How the reason of a superseded rollout starts.
+pub const SUPERSEDED: &str = "superseded by";
+
+fn target(pipeline: &str) -> Target {
+    Target::new(PipelineSpec::PLURAL, pipeline)
+}
+
+params! {
+    /// Builds, tests and checks a commit, and creates a release.
+    RunPipeline = "pipeline-run", |p| target(&p.pipeline), {
+        /// The pipeline.
+        pub pipeline: String,
+        /// The commit that a poll or a webhook found. Users always build the head of the branch.
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        pub commit: Option<String>,
+    }
+    /// Promotes a release to a stage. Outside the dev/test zone it requires approval.
+    Promote = "rollout", |p| target(pipeline_of(&p.release)), {
+        /// The release.
+        pub release: String,
+        /// The stage.
+        pub stage: String,
+    }
+    /// Promotes a release without approval or pauses, and despite a freeze window. Verification and analysis still apply.
+    PromoteInEmergency = "emergency-rollout", |p| target(pipeline_of(&p.release)), {
+        /// The release.
+        pub release: String,
+        /// The stage.
+        pub stage: String,
+        /// The incident that justifies it.
+        pub reason: String,
+    }
+    /// Restores a stage's previous release, and suspends automatic promotion to it.
+    RollBackRelease = "rollback", |p| target(pipeline_of(&p.release)), {
+        /// The previous release.
+        pub release: String,
+        /// The stage.
+        pub stage: String,
+    }
+    /// Resumes automatic promotion to a stage that was rolled back.
+    LiftHold = "lift-hold", |p| target(&p.pipeline), {
+        /// The pipeline.
+        pub pipeline: String,
+        /// The stage.
+        pub stage: String,
+    }
+}
+
+/// The release and stage of any kind of rollout; `None` for another operation.
+pub fn rollout_of(spec: &OperationSpec) -> Option<Promote> {
+    let is_rollout = spec.is::<Promote>() || spec.is::<PromoteInEmergency>() || spec.is::<RollBackRelease>();
+    let text = |name: &str| Some(spec.params[name].as_str().filter(|_| is_rollout)?.to_owned());
+    Some(Promote { release: text("release")?, stage: text("stage")? })
+}
+
+/// The result of a rollout's operation.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct RolloutProgress {
+    /// The stage's application.
+    pub application: String,
+    /// The release that ran before.
+    pub previous: Option<String>,
+    /// Whether the application ran the release from its creation, so that there is no canary.
+    pub is_first: bool,
+    /// The running migration of the application's units.
+    pub migration: Option<String>,
+    /// The canary steps that have started.
+    pub steps: Vec<StepAnalysis>,
+}

@@ -1,0 +1,270 @@
+//! The `Pipeline` kind: where a project's source is, and the stages through which its releases pass.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dujiang_api::canary::Cohort;
+use dujiang_api::ids::check_name;
+use dujiang_api::platform::Empty;
+use dujiang_api::validation::{check_url, join};
+use dujiang_api::{AccessClass, AppId, FieldErrors, Kind, Object, Reference, ResourceSet, UnitId, settings};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::analysis::AnalysisSpec;
+use crate::dora::Deployment;
+use crate::project::is_inside;
+
+/// The secret that signs webhooks. Steps do not get it.
+pub const WEBHOOK_SECRET: &str = "WEBHOOK_SECRET";
+/// The secret that authenticates to the Git server. Steps do not get it.
+pub const GIT_TOKEN: &str = "GIT_TOKEN";
+/// Leaves room for the number of a release.
+const NAME_LEN_MAX: usize = 40;
+const LIST_MAX: usize = 16;
+
+/// A pipeline resource.
+pub type Pipeline = Object<PipelineSpec>;
+
+/// The path of a project's releases from commit to production. Its build steps are in the project's `dujiang.yaml`.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PipelineSpec {
+    /// The Git repository. Without one, releases come only from `dujiang release create`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub source: Option<GitSource>,
+    /// In order. A release enters a stage only after it was verified in the previous one.
+    pub stages: Vec<Stage>,
+    /// Named groups of customers, for canary steps.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub cohorts: BTreeMap<String, Cohort>,
+}
+
+/// A branch of a Git repository.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct GitSource {
+    /// Any URL that `git fetch` accepts, without credentials.
+    pub url: String,
+    /// The branch.
+    #[serde(default = "default_branch")]
+    pub branch: String,
+    /// The project's directory within the repository.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub directory: Option<String>,
+    /// Seconds between checks for a new commit. Without it, only webhooks and users start runs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub poll_s: Option<u32>,
+    /// Where commit statuses are posted, followed by the commit: `https://git.example/api/v1/repos/OWNER/NAME/statuses/`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub status_url: Option<String>,
+}
+
+fn default_branch() -> String {
+    "main".to_owned()
+}
+
+/// One application that runs the pipeline's releases.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Stage {
+    /// Its name, such as `production`.
+    pub name: String,
+    /// The application, which the first rollout creates.
+    pub application: AppId,
+    /// The application's environment. Without one it is in the internal zone.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub environment: Option<String>,
+    /// Promotes each release as soon as it may enter. Only in the dev/test zone.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub automatic: bool,
+    /// Replaces the project's hostnames.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub hostnames: Option<Vec<String>>,
+    /// Replaces the applications that the project calls.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub services: Option<Vec<AppId>>,
+    /// Adds to the project's environment variables.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub env: BTreeMap<String, String>,
+    /// Paths at which the new instances must respond with 2xx before they get customers.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub verify: Vec<String>,
+    /// Canary steps. Without any, all customers are switched once the new instances are verified.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub steps: Vec<CanaryStep>,
+    /// How each step compares the canary with the stable version.
+    #[serde(default)]
+    pub analysis: AnalysisSpec,
+}
+
+/// One step of a canary. It adds its customers to those of the earlier steps.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct CanaryStep {
+    /// Names of cohorts.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub cohorts: Vec<String>,
+    /// Units.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub units: Vec<UnitId>,
+    /// A percentage of all customers.
+    pub percent: u8,
+    /// The least time in seconds for which it runs.
+    pub duration_s: u32,
+    /// Waits for `dujiang rollout promote` after the analysis has passed. The analysis continues meanwhile.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub pause: bool,
+}
+
+impl CanaryStep {
+    /// Whether it sends customers to the canary.
+    pub fn has_customers(&self) -> bool {
+        self.percent > 0 || !self.cohorts.is_empty() || !self.units.is_empty()
+    }
+
+    /// Its customers, such as `staff, 10 % of customers`.
+    pub fn describe(&self) -> String {
+        let percent = (self.percent > 0).then(|| format!("{} % of customers", self.percent));
+        let names = self.cohorts.iter().cloned().chain(self.units.iter().map(ToString::to_string));
+        if self.has_customers() { join(names.chain(percent)) } else { "preview".to_owned() }
+    }
+}
+
+/// Status of a pipeline.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct PipelineStatus {
+    /// Whether an operator certificate wrote the spec, so that its steps and releases may run as the platform's user.
+    pub privileged: bool,
+    /// The number of the latest release.
+    pub releases: u32,
+    /// The latest commit for which a poll or a webhook started a run.
+    pub commit: Option<String>,
+    /// Why the last poll failed.
+    pub poll_error: Option<String>,
+    /// By stage.
+    pub stages: BTreeMap<String, StageStatus>,
+    /// The recent changes of the last stage, oldest first.
+    pub deployments: Vec<Deployment>,
+}
+
+/// The history of a stage. Its application's spec names the release that runs.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+pub struct StageStatus {
+    /// The release that a rollback restores.
+    pub previous: Option<String>,
+    /// Who rolled the stage back, which suspends automatic promotion.
+    pub held_by: Option<String>,
+    /// The number of the latest release that automatic promotion has considered.
+    pub considered: u32,
+}
+
+impl PipelineSpec {
+    /// A stage with the one before it. The error lists the stages.
+    pub fn stage(&self, name: &str) -> Result<(&Stage, Option<&Stage>), String> {
+        let index = self.stages.iter().position(|stage| stage.name == name);
+        let index = index.ok_or_else(|| format!("there is no stage {name}; use one of {}", join(self.stages.iter().map(|it| &it.name))))?;
+        Ok((&self.stages[index], index.checked_sub(1).map(|previous| &self.stages[previous])))
+    }
+}
+
+impl Kind for PipelineSpec {
+    type Status = PipelineStatus;
+
+    const KIND: &'static str = "Pipeline";
+    const PLURAL: &'static str = "pipelines";
+    const COLUMNS: &'static [(&'static str, &'static str)] =
+        &[("Source", "/spec/source/url"), ("Releases", "/status/releases"), ("Error", "/status/poll_error")];
+    const RELATED: &'static [&'static str] = &[Self::PLURAL, "environments"];
+    const ACCESS: AccessClass = AccessClass::Workload;
+
+    fn initial_status(&self, _: Timestamp) -> PipelineStatus {
+        PipelineStatus::default()
+    }
+
+    fn validate(new: &Pipeline, _: Option<&Pipeline>, others: &ResourceSet, errors: &mut FieldErrors) {
+        let Self { source, stages, cohorts } = &new.spec;
+        errors.length("metadata.name", new.name().len(), 1..=NAME_LEN_MAX);
+        source.iter().for_each(|source| validate_source(source, errors));
+        errors.length("spec.cohorts", cohorts.len(), 0..=LIST_MAX);
+        for (name, cohort) in cohorts {
+            let field = format!("spec.cohorts.{name}");
+            let is_header = |name: &String| check_name(name).is_ok();
+            errors.require(cohort.header.is_some() != cohort.claim.is_some(), &field, "needs either header or claim");
+            errors.require(cohort.header.iter().all(is_header), &field, "a header's name consists of a-z, 0-9 and '-'");
+            errors.length(&format!("{field}.values"), cohort.values.len(), 1..=256);
+        }
+        errors.length("spec.stages", stages.len(), 1..=LIST_MAX);
+        let (others, mut names, mut applications) = (others.list::<Self>(), BTreeSet::new(), BTreeSet::new());
+        for (index, stage) in stages.iter().enumerate() {
+            let field = |name: &str| format!("spec.stages[{index}].{name}");
+            errors.require(check_name(&stage.name).is_ok() && names.insert(&stage.name), &field("name"), "must be a unique name");
+            let owner = others.iter().find(|other| other.spec.stages.iter().any(|it| it.application == stage.application));
+            let owner = owner.map(Pipeline::name).or_else(|| (!applications.insert(&stage.application)).then(|| new.name()));
+            errors.check(&field("application"), owner.map_or(Ok(()), |owner| Err(format!("belongs to another stage of {owner}"))));
+            let is_path = |path: &String| path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic());
+            errors.require(stage.verify.len() <= LIST_MAX && stage.verify.iter().all(is_path), &field("verify"), "must be up to 16 URL paths");
+            errors.nested(&field("analysis"), stage.analysis.validate());
+            errors.length(&field("steps"), stage.steps.len(), 0..=LIST_MAX);
+            for (index, step) in stage.steps.iter().enumerate() {
+                let field = field(&format!("steps[{index}]"));
+                errors.range(&format!("{field}.percent"), step.percent, 0..=100);
+                errors.require(step.has_customers() || step.pause, &field, "needs cohorts, units, percent or pause");
+                errors.require(step.cohorts.iter().all(|it| cohorts.contains_key(it)), &format!("{field}.cohorts"), "must be in spec.cohorts");
+            }
+        }
+    }
+
+    fn references(pipeline: &Pipeline) -> Vec<Reference> {
+        let names = pipeline.spec.stages.iter().filter_map(|stage| stage.environment.clone());
+        names.map(|name| Reference { field: "spec.stages", kind: "Environment", name }).collect()
+    }
+}
+
+fn validate_source(GitSource { url, branch, directory, poll_s, status_url }: &GitSource, errors: &mut FieldErrors) {
+    let is_word = |text: &str| (1..=512).contains(&text.len()) && !text.starts_with('-') && text.bytes().all(|it| it.is_ascii_graphic());
+    let origin = |url: &str| url.splitn(4, '/').take(3).collect::<Vec<_>>().join("/");
+    errors.require(is_word(url), "spec.source.url", "must be a Git URL");
+    let message = format!("must not contain credentials; store the secret {GIT_TOKEN} instead");
+    errors.require(!(url.starts_with("http") && origin(url).contains('@')), "spec.source.url", message);
+    errors.require(is_word(branch) && !branch.contains(['*', '?', '[', ':']), "spec.source.branch", "must be the name of a branch");
+    errors.require(directory.as_deref().is_none_or(is_inside), "spec.source.directory", "must be a relative path");
+    errors.range("spec.source.poll_s", poll_s.unwrap_or(1), 1..=86_400);
+    if let Some(status_url) = status_url {
+        errors.check("spec.source.status_url", check_url(status_url));
+        errors.require(origin(status_url) == origin(url), "spec.source.status_url", "must be on the server of spec.source.url");
+    }
+}
+
+/// The secrets of the pipeline with the same name. Its steps get them as environment variables, and logs mask them.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct PipelineSecretSpec {
+    /// The values by name. The API stores and returns them encrypted.
+    pub secrets: BTreeMap<String, String>,
+}
+
+impl Kind for PipelineSecretSpec {
+    type Status = Empty;
+
+    const KIND: &'static str = "PipelineSecret";
+    const PLURAL: &'static str = "pipelinesecrets";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[("Version", "/metadata/generation")];
+    const RELATED: &'static [&'static str] = &[PipelineSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::Workload;
+    const HOLDS_DATA: bool = true;
+
+    fn initial_status(&self, _: Timestamp) -> Empty {
+        Empty {}
+    }
+
+    fn validate(new: &Object<Self>, _: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+        settings::validate("spec.secrets", &new.spec.secrets, errors);
+    }
+
+    fn references(secret: &Object<Self>) -> Vec<Reference> {
+        vec![Reference::to::<PipelineSpec>("metadata.name", secret.name())]
+    }
+}

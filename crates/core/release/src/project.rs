@@ -1,0 +1,196 @@
+//! A project's `dujiang.yaml`: the application that it describes, and the steps that build it.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dujiang_api::ids::check_name;
+use dujiang_api::instances::InstanceTemplate;
+use dujiang_api::platform::{Application, RouteRule};
+use dujiang_api::workload::{AutoscaleSpec, CacheSpec, JobSpec};
+use dujiang_api::{AppId, DcId};
+use serde::Deserialize;
+use serde_json::{Map, Value, json};
+
+/// The name of the file.
+pub const PROJECT_FILE: &str = "dujiang.yaml";
+/// The steps that every run has besides the project's own.
+pub const BUILT_IN_STEPS: [&str; 3] = ["checkout", "standards", "package"];
+/// The time within which all steps of a run must fit.
+pub const RUN_SECONDS_MAX: u64 = 6 * 3600;
+const STEPS_MAX: usize = 32;
+/// New applications get the first of these ports that is far enough from those of the others.
+const PORTS: std::ops::Range<u16> = 9_100..15_000;
+const PORT_SPACING: u16 = 100;
+
+/// The content of `dujiang.yaml`. `docs/reference/applications.md` describes the fields.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[expect(missing_docs, reason = "the reference describes them")]
+pub struct Project {
+    pub name: AppId,
+    pub owner: Option<String>,
+    pub environment: Option<String>,
+    #[serde(default)]
+    pub sdk: bool,
+    pub image: Option<String>,
+    command: Vec<String>,
+    #[serde(default)]
+    pub env: BTreeMap<String, String>,
+    #[serde(default)]
+    pub files: Vec<String>,
+    probe: Option<String>,
+    metrics: Option<String>,
+    cpu_millis: Option<u32>,
+    memory_mib: Option<u32>,
+    instances: Option<u16>,
+    autoscale: Option<AutoscaleSpec>,
+    data_centers: Option<BTreeSet<DcId>>,
+    #[serde(default)]
+    pub hostnames: Vec<String>,
+    #[serde(default)]
+    routes: Vec<RouteRule>,
+    #[serde(default)]
+    pub database: bool,
+    pub cache: Option<CacheSpec>,
+    #[serde(default)]
+    pub services: Vec<AppId>,
+    #[serde(default)]
+    jobs: Vec<JobSpec>,
+    #[serde(default)]
+    pub pipeline: BuildDefinition,
+}
+
+/// How a project is built and tested. All paths are relative to the project's directory.
+#[derive(Debug, Clone, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct BuildDefinition {
+    /// The steps between the checkout and the standards, in order.
+    pub steps: Vec<BuildStep>,
+    /// Directories that are kept from one run to the next.
+    pub cache: Vec<String>,
+    /// An SBOM in `CycloneDX` JSON that a step writes. Without one, the SBOM lists only the packaged files.
+    pub sbom: Option<String>,
+    /// A file to which a step writes the digest of `image`, as `buildah push --digestfile` does.
+    pub image_digest: Option<String>,
+}
+
+/// One step of a run.
+#[derive(Debug, Clone, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct BuildStep {
+    /// Its name.
+    pub name: String,
+    /// A script for `sh -e`.
+    pub run: String,
+    /// Seconds after which it is killed.
+    #[serde(default = "default_timeout_s")]
+    pub timeout_s: u64,
+    /// The `JUnit` XML file that it writes.
+    pub junit: Option<String>,
+    /// Runs the application with an empty database and cache for the duration of the step.
+    #[serde(default)]
+    pub throwaway: bool,
+}
+
+fn default_timeout_s() -> u64 {
+    600
+}
+
+/// Whether a path is relative, and has no `.` or `..` component.
+pub fn is_inside(path: &str) -> bool {
+    !path.contains('\0') && path.split('/').all(|part| !matches!(part, "" | "." | ".."))
+}
+
+impl Project {
+    /// Parses and validates the file. The error has the line, if it is known, and the cause.
+    pub fn parse(text: &str) -> Result<Self, (Option<usize>, String)> {
+        let project: Self = serde_saphyr::from_str_with_options(text, serde_saphyr::options! { with_snippet: false })
+            .map_err(|error| (error.location().and_then(|it| usize::try_from(it.line()).ok()), error.to_string()))?;
+        project.validate().map_err(|cause| (None, cause))?;
+        Ok(project)
+    }
+
+    fn validate(&self) -> Result<(), String> {
+        let BuildDefinition { steps, cache, sbom, image_digest } = &self.pipeline;
+        let reports = steps.iter().flat_map(|step| &step.junit);
+        let mut paths = self.files.iter().chain(cache).chain(sbom).chain(image_digest).chain(reports);
+        if let Some(path) = paths.find(|path| !is_inside(path)) {
+            return Err(format!("{path:?} is not a relative path without `.` and `..`"));
+        }
+        let mut names = BTreeSet::from(BUILT_IN_STEPS);
+        if let Some(step) = steps.iter().find(|step| check_name(&step.name).is_err() || !names.insert(&step.name)) {
+            return Err(format!("pipeline.steps: {:?} is not a unique name of a-z, 0-9 and '-'", step.name));
+        }
+        let seconds = steps.iter().fold(0_u64, |sum, step| sum.saturating_add(step.timeout_s));
+        if steps.len() > STEPS_MAX || seconds > RUN_SECONDS_MAX {
+            return Err(format!("pipeline.steps: at most {STEPS_MAX} are allowed, whose timeouts add up to 6 hours"));
+        }
+        if self.command.is_empty() { Err("command: must not be empty".to_owned()) } else { Ok(()) }
+    }
+
+    /// What an instance runs, without its files.
+    pub fn template(&self) -> InstanceTemplate {
+        InstanceTemplate {
+            command: self.command.first().cloned().unwrap_or_default(),
+            image: self.image.clone(),
+            args: self.command.iter().skip(1).cloned().collect(),
+            env: self.env.clone(),
+            probe: self.probe.clone(),
+            metrics: self.metrics.clone(),
+            memory_mib: self.memory_mib,
+            cpu_millis: self.cpu_millis,
+            services: self.services.clone(),
+            ..InstanceTemplate::default()
+        }
+    }
+
+    /// The fields of an application's spec that the project determines. With the SDK, the platform manifest has the routes.
+    pub fn fields(&self, template: &InstanceTemplate) -> Map<String, Value> {
+        let Self { owner, sdk, environment, autoscale, hostnames, routes, database, cache, jobs, .. } = self;
+        let mut parts = vec![json!(template), json!({"owner": owner, "sdk": sdk})];
+        parts.extend((!sdk).then(|| {
+            json!({"environment": environment, "autoscale": autoscale, "hostnames": hostnames, "routes": routes,
+                "database": database, "cache": cache, "jobs": jobs})
+        }));
+        parts.extend(self.instances.map(|count| json!({"instances": count})));
+        parts.extend(self.data_centers.as_ref().map(|all| json!({"data_centers": all})));
+        parts.iter().filter_map(Value::as_object).flatten().map(|(name, value)| (name.clone(), value.clone())).collect()
+    }
+}
+
+/// The spec of a new application, before [`with_fields`].
+pub fn initial_spec(port: u16, data_centers: &[&str]) -> Value {
+    json!({"port": port, "instances": 1, "data_centers": data_centers, "routes": []})
+}
+
+/// Overwrites some fields of a spec, and keeps the others.
+pub fn with_fields(mut spec: Value, fields: &Map<String, Value>) -> Value {
+    for (name, value) in fields {
+        spec[name] = value.clone();
+    }
+    spec
+}
+
+/// The first port of a new application; `None` if all are taken.
+pub fn free_port(applications: &[Application]) -> Option<u16> {
+    let is_free = |port: &u16| applications.iter().all(|other| other.spec.port.abs_diff(*port) >= PORT_SPACING);
+    PORTS.step_by(PORT_SPACING.into()).find(is_free)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn rejects_unsafe_paths_and_ambiguous_steps() {
+        for (text, cause) in [
+            ("files: [../key]", "not a relative path"),
+            ("pipeline: {cache: [/etc]}", "not a relative path"),
+            ("pipeline: {steps: [{name: standards, run: 'true'}]}", "not a unique name"),
+            ("pipeline: {steps: [{name: a, run: 'true', timeout_s: 18446744073709551615}]}", "6 hours"),
+            ("pipelines: {}", "unknown field"),
+        ] {
+            let (_, error) = Project::parse(&format!("name: a\ncommand: [a]\n{text}")).unwrap_err();
+            assert!(error.contains(cause), "{error}");
+        }
+    }
+}

@@ -1,0 +1,216 @@
+//! The `Release`, `Registry` and `FreezeWindow` kinds.
+
+use std::collections::BTreeMap;
+
+use dujiang_api::instances::ReleaseRef;
+use dujiang_api::platform::Empty;
+use dujiang_api::{AccessClass, FieldErrors, Kind, Object, ResourceSet};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The name of the only registry.
+pub const REGISTRY_NAME: &str = "default";
+
+/// A release resource.
+pub type Release = Object<ReleaseSpec>;
+
+/// An immutable, signed build of a project, named `PIPELINE-NUMBER`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReleaseSpec {
+    /// Its pipeline.
+    pub pipeline: String,
+    /// Its number within the pipeline, from 1.
+    pub number: u32,
+    /// The digest of its OCI manifest, which is signed.
+    pub digest: String,
+    /// The SHA-256 of its only layer, in hexadecimal.
+    pub package_sha256: String,
+    /// Its location, as skopeo names it.
+    pub reference: String,
+    /// What it was built from.
+    pub provenance: Provenance,
+    /// The results of its tests.
+    pub tests: TestSummary,
+    /// The number of components in its SBOM.
+    pub components: usize,
+    /// The number of findings that did not block it.
+    pub findings: usize,
+    /// The pipeline run that built it, or the user who uploaded it.
+    pub created_by: String,
+    /// Whether it may run as the platform's user.
+    pub privileged: bool,
+}
+
+/// The origin of a package.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct Provenance {
+    /// The commit's hash.
+    pub commit: String,
+    /// The commit's time.
+    #[schema(value_type = String, format = DateTime)]
+    pub committed_at: Timestamp,
+    /// The container image with its digest, if the project has one.
+    pub image: Option<String>,
+}
+
+/// Whether a text is a Git object name: 40 or 64 hexadecimal digits.
+pub fn is_commit(text: &str) -> bool {
+    [40, 64].contains(&text.len()) && text.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Test cases by outcome.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct TestSummary {
+    /// Those that passed.
+    pub passed: u32,
+    /// Those with a failure or an error.
+    pub failed: u32,
+    /// Those that were skipped.
+    pub skipped: u32,
+}
+
+/// Status of a release.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct ReleaseStatus {
+    /// Its latest outcome in each stage.
+    pub stages: BTreeMap<String, StageRecord>,
+}
+
+/// What became of a release in a stage.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct StageRecord {
+    /// The outcome.
+    pub outcome: StageOutcome,
+    /// The operation that decided it, if there was one.
+    pub operation: Option<String>,
+    /// When.
+    #[schema(value_type = String, format = DateTime)]
+    pub at: Timestamp,
+}
+
+/// The outcome of a release in a stage.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum StageOutcome {
+    /// It passed the stage's verification and analysis, and served all customers.
+    Verified,
+    /// Its rollout failed or was cancelled.
+    Failed,
+    /// A later release took its place before it was verified.
+    Superseded,
+    /// It was verified, and then replaced by a rollback.
+    RolledBack,
+}
+
+impl ReleaseSpec {
+    /// How an application's spec refers to it.
+    pub fn to_ref(&self) -> ReleaseRef {
+        ReleaseRef { name: format!("{}-{}", self.pipeline, self.number), package_sha256: self.package_sha256.clone() }
+    }
+}
+
+impl ReleaseStatus {
+    /// Whether it is verified in a stage.
+    pub fn is_verified(&self, stage: &str) -> bool {
+        self.stages.get(stage).is_some_and(|record| record.outcome == StageOutcome::Verified)
+    }
+}
+
+/// The pipeline in a release's name.
+pub fn pipeline_of(release: &str) -> &str {
+    release.rsplit_once('-').map_or(release, |(pipeline, _)| pipeline)
+}
+
+impl Kind for ReleaseSpec {
+    type Status = ReleaseStatus;
+
+    const KIND: &'static str = "Release";
+    const PLURAL: &'static str = "releases";
+    const COLUMNS: &'static [(&'static str, &'static str)] =
+        &[("Commit", "/spec/provenance/commit"), ("Tests", "/spec/tests/passed"), ("Findings", "/spec/findings")];
+    const ACCESS: AccessClass = AccessClass::Platform;
+    const WRITABLE: bool = false;
+
+    fn initial_status(&self, _: Timestamp) -> ReleaseStatus {
+        ReleaseStatus::default()
+    }
+}
+
+/// The OCI registry that stores releases, named `default`. Without it, each is only in a directory of one control host.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RegistrySpec {
+    /// Host, port and path, such as `registry.example/dujiang`. A pipeline's name is appended.
+    pub prefix: String,
+    /// Path of a `containers-auth.json` file on every control host.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub auth_file: Option<String>,
+    /// Allows plain HTTP and unverified certificates.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub insecure: bool,
+}
+
+impl Kind for RegistrySpec {
+    type Status = Empty;
+
+    const KIND: &'static str = "Registry";
+    const PLURAL: &'static str = "registries";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[("Prefix", "/spec/prefix")];
+    const ACCESS: AccessClass = AccessClass::Platform;
+    const PRIVILEGED_FIELDS: &'static [&'static str] = &["prefix", "auth_file", "insecure"];
+
+    fn initial_status(&self, _: Timestamp) -> Empty {
+        Empty {}
+    }
+
+    fn validate(new: &Object<Self>, _: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+        errors.require(new.name() == REGISTRY_NAME, "metadata.name", format!("must be {REGISTRY_NAME}"));
+        let is_part = |part: &str| !part.is_empty() && part.bytes().all(|it| it.is_ascii_alphanumeric() || b".:_-".contains(&it));
+        errors.require(new.spec.prefix.split('/').all(is_part), "spec.prefix", "must be like registry.example/dujiang");
+    }
+}
+
+/// A period in which only emergency rollouts and rollbacks start outside the dev/test zone.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct FreezeWindowSpec {
+    /// Its start.
+    #[schema(value_type = String, format = DateTime)]
+    pub from: Timestamp,
+    /// Its end.
+    #[schema(value_type = String, format = DateTime)]
+    pub until: Timestamp,
+    /// The reason, such as the year-end closing.
+    pub reason: String,
+    /// The pipelines to which it applies; all if there are none.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub pipelines: Vec<String>,
+}
+
+impl FreezeWindowSpec {
+    /// Whether it applies to a pipeline at some time.
+    pub fn covers(&self, pipeline: &str, at: Timestamp) -> bool {
+        (self.from..self.until).contains(&at) && (self.pipelines.is_empty() || self.pipelines.iter().any(|it| it == pipeline))
+    }
+}
+
+impl Kind for FreezeWindowSpec {
+    type Status = Empty;
+
+    const KIND: &'static str = "FreezeWindow";
+    const PLURAL: &'static str = "freezewindows";
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[("From", "/spec/from"), ("Until", "/spec/until"), ("Reason", "/spec/reason")];
+    const ACCESS: AccessClass = AccessClass::Platform;
+
+    fn initial_status(&self, _: Timestamp) -> Empty {
+        Empty {}
+    }
+
+    fn validate(new: &Object<Self>, _: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
+        errors.require(new.spec.from < new.spec.until, "spec.until", "must be after spec.from");
+        errors.length("spec.reason", new.spec.reason.len(), 1..=256);
+    }
+}

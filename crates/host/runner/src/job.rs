@@ -1,0 +1,31 @@
+//! The instructions that an agent gives a runner on standard input, and the files of a run.
+
+use std::path::PathBuf;
+
+use dujiang_release::build::{BuildRequest, Repository};
+use serde::{Deserialize, Serialize};
+
+/// The output of all steps.
+pub(crate) const LOG_FILE: &str = "log";
+/// One line of JSON for each change of the progress.
+pub(crate) const PROGRESS_FILE: &str = "progress";
+pub(crate) const PACKAGE_FILE: &str = "package.tar";
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct Job {
+    /// The user and group ID to take on under root.
+    pub(crate) uid: u32,
+    /// Whether the runner has a mount namespace of its own.
+    pub(crate) is_sandboxed: bool,
+    /// The pipeline's directory.
+    pub(crate) dir: PathBuf,
+    pub(crate) task: Task,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum Task {
+    /// Prints the head of the branch.
+    Resolve(Repository),
+    /// Runs the pipeline, and writes the files of the run into this directory.
+    Build(PathBuf, Box<BuildRequest>),
+}

@@ -1,0 +1,16 @@
+//! Runs a pipeline on a host: checkout, the project's steps, standards and packaging.
+//!
+//! The agent starts one runner process for each run, in a sandbox. The runner opens the run's log, progress and package as
+//! root, and then becomes the pipeline's own user. Steps can therefore neither read the platform's files nor alter the record.
+
+mod builds;
+mod git;
+mod job;
+mod log;
+mod run;
+mod step;
+mod throwaway;
+
+pub use builds::Builds;
+pub use git::commit_of;
+pub use run::main;

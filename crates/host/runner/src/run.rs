@@ -1,0 +1,197 @@
+//! The runner process: drops its privileges, and runs the steps in order.
+
+use std::fs::{self, File};
+use std::io::{self, Write as _};
+use std::os::unix::fs::{PermissionsExt as _, lchown};
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+use dujiang_artifact::{BuildOutputs, Metadata, pack, summarize_tests};
+use dujiang_release::build::{BuildProgress, BuildRequest, BuildStepStatus};
+use dujiang_release::project::{BuildStep, PROJECT_FILE, Project};
+use dujiang_release::release::TestSummary;
+use dujiang_service::files;
+use dujiang_standards::{Enforcement, Rulebook, SourceOptions, read_project, subjects_of_files};
+use jiff::Timestamp;
+use nix::sys::resource::{Resource, setrlimit};
+use nix::unistd::{Gid, Uid, geteuid, setgid, setgroups, setuid};
+
+use crate::job::{Job, LOG_FILE, PACKAGE_FILE, PROGRESS_FILE, Task};
+use crate::log::{Log, Mask};
+use crate::throwaway::Throwaway;
+use crate::{git, step};
+
+/// Builds yield the CPU to databases and applications.
+const NICENESS: i32 = 10;
+const TASKS_MAX: u64 = 4_096;
+
+/// Runs the job on standard input. The failure of a build is recorded in its progress, and is not an error.
+pub fn main() -> Result<(), String> {
+    let job: Job = serde_json::from_reader(io::stdin().lock()).map_err(|error| format!("invalid job: {error}"))?;
+    let failed = |error: io::Error| format!("cannot prepare {}: {error}", job.dir.display());
+    let (dir, request) = match &job.task {
+        Task::Build(dir, request) => (dir, request),
+        Task::Resolve(repository) => {
+            let work = drop_privileges(&job).map_err(failed)?;
+            let commit = git::resolve(|program| command(program, &work, &work), repository)?;
+            return writeln!(io::stdout(), "{commit}").map_err(failed);
+        }
+    };
+    let [log, progress_file, package] = [LOG_FILE, PROGRESS_FILE, PACKAGE_FILE].map(|name| File::create(dir.join(name)).map_err(failed));
+    let mask = Mask::new(request.secrets.values().chain(&request.repository.token).map(|secret| secret.0.as_str()));
+    let (log, progress_file, package) = (Log::new(log?, mask), progress_file?, package?);
+    let work = drop_privileges(&job).map_err(failed)?;
+    let project_dir = work.join("source").join(request.repository.source.directory.as_deref().unwrap_or_default());
+    let mut run = Run { request, work, project_dir, log, progress_file, progress: BuildProgress::default() };
+    match run.execute(package) {
+        Ok(()) => run.progress.is_packaged = true,
+        Err(error) => {
+            run.log.line(&format!("error: {error}"));
+            run.progress.error = Some(run.log.mask.apply(&error).chars().take(800).collect());
+        }
+    }
+    run.save()
+}
+
+/// Creates the pipeline's own directory, and becomes its owner.
+fn drop_privileges(job: &Job) -> io::Result<PathBuf> {
+    let (work, uid) = (job.dir.join("work"), job.uid);
+    files::create_private_dir(&work)?;
+    // A repository on this host belongs to another user.
+    fs::write(job.dir.join("gitconfig"), "[safe]\ndirectory = *\n")?;
+    if geteuid().is_root() {
+        lchown(&work, Some(uid), Some(uid))?;
+        // `initdb` and `ssh` need a user name.
+        if job.is_sandboxed {
+            let users = fs::read_to_string("/etc/passwd")? + &format!("pipeline:x:{uid}:{uid}::{}/home:/bin/sh\n", work.display());
+            let path = job.dir.join("passwd");
+            fs::write(&path, users)?;
+            fs::set_permissions(&path, fs::Permissions::from_mode(files::MODE_PUBLIC))?;
+            Command::new("/usr/bin/mount").arg("--bind").arg(path).arg("/etc/passwd").output()?;
+        }
+        setrlimit(Resource::RLIMIT_NPROC, TASKS_MAX, TASKS_MAX).or(Ok::<_, io::Error>(()))?;
+        setgroups(&[]).and_then(|()| setgid(Gid::from_raw(uid))).and_then(|()| setuid(Uid::from_raw(uid)))?;
+    }
+    rustix::process::nice(NICENESS)?;
+    Ok(work)
+}
+
+/// A command in `dir` without any of the platform's environment.
+fn command(program: &str, work: &Path, dir: &Path) -> Command {
+    let mut command = Command::new(program);
+    command.env_clear().current_dir(dir).env("PATH", "/usr/local/bin:/usr/bin:/bin").env("LANG", "C.UTF-8").env("CI", "true");
+    command.env("HOME", work.join("home")).env("TMPDIR", work.join("tmp")).env("GIT_CONFIG_SYSTEM", work.with_file_name("gitconfig"));
+    command
+}
+
+struct Run<'a> {
+    request: &'a BuildRequest,
+    /// The pipeline's own directory, of which `cache` outlasts the run.
+    work: PathBuf,
+    project_dir: PathBuf,
+    log: Log,
+    progress_file: File,
+    progress: BuildProgress,
+}
+
+impl Run<'_> {
+    fn save(&mut self) -> Result<(), String> {
+        let line = serde_json::json!(self.progress).to_string() + "\n";
+        self.progress_file.write_all(line.as_bytes()).map_err(|error| format!("cannot record the progress: {error}"))
+    }
+
+    fn step<T>(&mut self, name: &str, body: impl FnOnce(&mut Self) -> Result<T, String>) -> Result<T, String> {
+        let (started, index) = (Instant::now(), self.progress.steps.len());
+        self.log.line(&format!("== {name}"));
+        self.progress.steps.push(BuildStepStatus { name: name.to_owned(), ..BuildStepStatus::default() });
+        self.save()?;
+        let result = body(self).map_err(|cause| format!("step {name} failed: {cause}"))?;
+        self.progress.steps[index].duration_ms = started.elapsed().as_millis().try_into().ok();
+        Ok(result)
+    }
+
+    fn execute(&mut self, package: File) -> Result<(), String> {
+        let (project, mut outputs) = self.step("checkout", Self::check_out)?;
+        self.move_cache(&project, true);
+        let built = project.pipeline.steps.iter().try_for_each(|step| self.step(&step.name, |run| run.script(step, &project)));
+        let packaged = built.and_then(|()| {
+            let metadata = self.step("standards", |run| run.check_standards(&project, &mut outputs))?;
+            self.step("package", |run| pack(&run.project_dir, &project, &metadata, package))
+        });
+        self.move_cache(&project, false);
+        packaged
+    }
+
+    fn check_out(&mut self) -> Result<(Project, BuildOutputs), String> {
+        for dir in ["source", "home", "tmp"].map(|name| self.work.join(name)) {
+            // Some tools make their directories read-only.
+            let _ = Command::new("/usr/bin/chmod").args(["-Rf", "u+rwX"]).arg(&dir).output();
+            files::remove_dir(&dir).and_then(|()| fs::create_dir(&dir)).map_err(|error| format!("cannot empty {}: {error}", dir.display()))?;
+        }
+        let (source, BuildRequest { repository, commit, .. }) = (self.work.join("source"), self.request);
+        git::check_out(|program| command(program, &self.work, &source), repository, commit, &self.log)?;
+        self.log.line(&format!("commit {commit}"));
+        let text = fs::read_to_string(self.project_dir.join(PROJECT_FILE)).map_err(|error| format!("cannot read {PROJECT_FILE}: {error}"))?;
+        let project = Project::parse(&text).map_err(|(_, cause)| format!("{PROJECT_FILE}: {cause}"))?;
+        let junit = project.pipeline.steps.iter().filter_map(|step| Some(self.project_dir.join(step.junit.as_ref()?))).collect();
+        let sbom = project.pipeline.sbom.as_ref().map(|path| self.project_dir.join(path));
+        Ok((project, BuildOutputs { provenance: git::commit_of(&source)?.0, junit, sbom }))
+    }
+
+    /// Moves the cached directories into the project, or back. A cache that cannot be moved is only a miss.
+    fn move_cache(&self, project: &Project, is_restore: bool) {
+        for name in &project.pipeline.cache {
+            let (cached, used) = (self.work.join("cache").join(name), self.project_dir.join(name));
+            let (from, to) = if is_restore { (&cached, &used) } else { (&used, &cached) };
+            let is_moved = fs::create_dir_all(files::parent(to)).and_then(|()| fs::rename(from, to)).is_ok();
+            if is_restore {
+                self.log.line(&format!("cache {}: {name}", if is_moved { "hit" } else { "miss" }));
+            }
+        }
+    }
+
+    fn script(&mut self, step: &BuildStep, project: &Project) -> Result<(), String> {
+        let command = |program: &str| command(program, &self.work, &self.project_dir);
+        let start = || {
+            let migrations = Metadata(read_project(&self.project_dir)?).migrations()?;
+            Throwaway::start(command, &self.work.join("tmp/throwaway"), project, &migrations, &self.log)
+        };
+        let throwaway = step.throwaway.then(start).transpose()?;
+        let report = step.junit.as_ref().map(|name| (name, self.project_dir.join(name)));
+        // A report from the repository or the cache must not pass for this step's.
+        report.iter().try_for_each(|(_, path)| files::remove_file(path)).map_err(|error| error.to_string())?;
+        let mut shell = command("sh");
+        shell.args(["-ec", &step.run]).env("COMMIT", &self.request.commit).envs(throwaway.iter().flat_map(|it| &it.env));
+        shell.envs(self.request.secrets.iter().map(|(name, secret)| (name, &secret.0)));
+        let outcome = step::run(shell, Duration::from_secs(step.timeout_s), &self.log);
+        drop(throwaway);
+        let Some((name, path)) = report else { return outcome };
+        let mut tests = TestSummary::default();
+        let parsed = fs::read_to_string(path).map_err(|error| error.to_string()).and_then(|xml| summarize_tests(&xml, &mut tests));
+        if let Some(status) = self.progress.steps.last_mut().filter(|_| parsed.is_ok()) {
+            status.tests = Some(tests);
+            self.log.line(&format!("tests: {} passed, {} failed, {} skipped", tests.passed, tests.failed, tests.skipped));
+        }
+        if tests.failed > 0 { Err(format!("{} tests failed", tests.failed)) } else { outcome.and(parsed.map_err(|cause| format!("{name}: {cause}"))) }
+    }
+
+    fn check_standards(&self, project: &Project, outputs: &mut BuildOutputs) -> Result<Metadata, String> {
+        if let Some((image, name)) = project.image.as_ref().zip(project.pipeline.image_digest.as_ref()) {
+            let digest = fs::read_to_string(self.project_dir.join(name)).map_err(|error| format!("cannot read {name}: {error}"))?;
+            outputs.provenance.image = Some(format!("{image}@{}", digest.trim()));
+        }
+        let (metadata, mut files) = (Metadata::collect(&self.project_dir, project, outputs)?, read_project(&self.project_dir)?);
+        files.extend([metadata.sbom()?]);
+        let rulebook: Rulebook = serde_json::from_value(self.request.rulebook.clone()).map_err(|error| error.to_string())?;
+        let (name, environment) = (Some(self.request.repository.pipeline.clone()), self.request.environment.clone());
+        let subjects = subjects_of_files(&files, &SourceOptions { name, environment, ..SourceOptions::default() });
+        let report = rulebook.check_project(&subjects, Timestamp::now());
+        for finding in report.findings.iter().filter(|finding| finding.reaches(Enforcement::Warn)) {
+            let severity = if finding.is_blocking() { "error" } else { "warning" };
+            self.log.line(&format!("{severity}: {finding}\n  remedy: {}", finding.remedy.en));
+        }
+        self.log.line(&format!("{} checks, {} findings", report.checks, report.findings.len()));
+        report.findings.iter().find(|finding| finding.is_blocking()).map_or(Ok(metadata), |first| Err(first.to_string()))
+    }
+}

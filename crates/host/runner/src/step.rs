@@ -1,0 +1,61 @@
+//! Runs one command of a pipeline with its output in the log and a timeout.
+
+use std::io;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Child, Command, Stdio};
+use std::sync::mpsc;
+use std::thread;
+use std::time::{Duration, Instant};
+
+use nix::sys::signal::{Signal, killpg};
+use nix::unistd::Pid;
+
+use crate::log::Log;
+
+pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// How long output is awaited from descendants that have left the process group.
+const OUTPUT_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// A process group. Dropping it kills the group.
+pub(crate) struct ProcessGroup {
+    pub(crate) child: Child,
+    output_ended: mpsc::Receiver<()>,
+}
+
+impl ProcessGroup {
+    pub(crate) fn start(mut command: Command, log: &Log) -> Result<Self, String> {
+        let (program, log, (ended, output_ended)) = (command.get_program().display().to_string(), log.clone(), mpsc::channel());
+        let start = move || {
+            let (reader, writer) = io::pipe()?;
+            let child = command.process_group(0).stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer).spawn()?;
+            thread::Builder::new().spawn(move || {
+                log.copy(reader);
+                ended.send(())
+            })?;
+            Ok(Self { child, output_ended })
+        };
+        start().map_err(|error: io::Error| format!("cannot start {program}: {error}"))
+    }
+}
+
+impl Drop for ProcessGroup {
+    fn drop(&mut self) {
+        // These fail only if the group has already ended.
+        let _ = killpg(Pid::from_raw(self.child.id().cast_signed()), Signal::SIGKILL);
+        let _ = self.child.wait();
+        let _ = self.output_ended.recv_timeout(OUTPUT_TIMEOUT);
+    }
+}
+
+/// Fails unless the command exits with status 0 in time.
+pub(crate) fn run(command: Command, timeout: Duration, log: &Log) -> Result<(), String> {
+    let (mut group, started) = (ProcessGroup::start(command, log)?, Instant::now());
+    loop {
+        match group.child.try_wait().map_err(|error| error.to_string())? {
+            Some(status) if status.success() => return Ok(()),
+            Some(status) => return Err(format!("it ended with {status}")),
+            None if started.elapsed() > timeout => return Err(format!("it was killed after its timeout of {} s", timeout.as_secs())),
+            None => thread::sleep(POLL_INTERVAL),
+        }
+    }
+}

@@ -1,0 +1,67 @@
+//! Counts the responses of an application's stable and canary instances, for the analysis of a rollout.
+
+use std::collections::BTreeMap;
+use std::sync::{Arc, Mutex};
+
+use dujiang_api::AppId;
+use dujiang_api::canary::{CanarySample, TrackSample};
+use dujiang_routing::CompiledTable;
+use dujiang_service::lock;
+
+use crate::stats::{LATENCY_BOUNDS, Shard};
+
+/// The names of the tracks, in the order of their counters.
+pub(crate) const TRACKS: [&str; 2] = ["stable", "canary"];
+
+/// The counters of one window, by track and thread.
+#[derive(Debug, Clone)]
+pub(crate) struct WindowCounts {
+    window: u64,
+    pub(crate) tracks: [Vec<Arc<Shard>>; 2],
+}
+
+/// The counters of each application's latest window.
+#[derive(Debug, Default)]
+pub(crate) struct CanaryCounts(Mutex<BTreeMap<AppId, WindowCounts>>);
+
+impl CanaryCounts {
+    /// Restarts the counters of new windows, and drops those of finished rollouts. Call it before workers see the table.
+    pub(crate) fn update(&self, table: &CompiledTable, threads: usize) {
+        let mut all = lock(&self.0);
+        let current = table.applications.iter().filter_map(|application| {
+            let window = application.canary.as_ref()?.window;
+            let fresh = || WindowCounts { window, tracks: TRACKS.map(|_| (0..threads).map(|_| Arc::default()).collect()) };
+            Some((application.id.clone(), all.remove(&application.id).filter(|it| it.window == window).unwrap_or_else(fresh)))
+        });
+        *all = current.collect();
+    }
+
+    /// One thread's counters of each track.
+    pub(crate) fn shards(&self, application: &AppId, thread: usize) -> Option<[Arc<Shard>; 2]> {
+        Some(lock(&self.0).get(application)?.tracks.each_ref().map(|shards| shards[thread].clone()))
+    }
+
+    pub(crate) fn all(&self) -> BTreeMap<AppId, WindowCounts> {
+        lock(&self.0).clone()
+    }
+
+    pub(crate) fn report(&self) -> BTreeMap<AppId, CanarySample> {
+        let report = |(application, WindowCounts { window, tracks })| {
+            let [stable, canary] = tracks.map(|shards| sample(&shards));
+            (application, CanarySample { window, stable, canary })
+        };
+        self.all().into_iter().map(report).collect()
+    }
+}
+
+#[expect(clippy::cast_possible_truncation, clippy::cast_sign_loss, reason = "the infinite bound saturates")]
+fn sample(shards: &[Arc<Shard>]) -> TrackSample {
+    let mut sample = TrackSample::default();
+    for shard in shards {
+        sample.errors += shard.responses[4].get();
+        for (bound, count) in LATENCY_BOUNDS.iter().zip(&shard.latency.buckets).filter(|(_, count)| count.get() > 0) {
+            *sample.latency_ms.entry((bound * 1e3).ceil() as u32).or_default() += count.get();
+        }
+    }
+    sample
+}
