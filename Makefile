@@ -53,6 +53,7 @@ test-engines: ## short tests that need root or Incus
 test-full: ## all remaining tests: long whole-platform scenarios, API fuzzing and the guides
 	@scripts/install-deps test
 	@scripts/install-deps databases
+	@scripts/install-deps delivery
 	@[ "$$(id -u)" -ne 0 ] || { scripts/install-deps incus && scripts/install-deps kubernetes; }
 	@scripts/test full $(ARGS)
 	$(if $(ARGS),,@TARGET=$(TARGET) scripts/guide)

@@ -28,6 +28,7 @@ hosts:
 
 applications:
   - name: bank
+    owner: core-banking
     command: dujiang-bank
     sdk: true
     data_centers: [chengdu-1, chengdu-2, guiyang-1]

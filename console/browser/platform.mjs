@@ -8,6 +8,7 @@ import { checkLargeCluster } from './support/large-cluster.mjs';
 import { actions } from './support/actions.mjs';
 import { cloudScenario } from './cloud.mjs';
 import { coldLoad } from './page-load.mjs';
+import { deliveryScenario } from './delivery.mjs';
 import { servicesScenario } from './services.mjs';
 import { keyboard } from './support/keyboard.mjs';
 import { sendTracedRequest } from './support/traced-request.mjs';
@@ -20,6 +21,7 @@ const host = createInterface({ input: process.stdin });
 
 const { button, link, heading, navigate, passwordOf, signIn, setPassword, signOut, createUser } = actions(page);
 const cloud = cloudScenario(page, checkPage);
+const delivery = deliveryScenario(page, checkPage);
 const services = servicesScenario(page, checkPage);
 const { press } = keyboard(page);
 /** Exceeds the browser's connection limit per origin. */
@@ -62,6 +64,7 @@ const steps = {
   },
 
   ...services.setup,
+  ...delivery.setup,
   ...cloud.setup,
 
   async 'creates users'() {
@@ -193,6 +196,7 @@ const steps = {
   },
 
   ...services.steps,
+  ...delivery.steps,
 
   async 'drains and undrains by keyboard'() {
     await press(page.getByRole('navigation').getByRole('link', { name: 'Data centers', exact: true }));

@@ -26,7 +26,7 @@ spec:
             "200":
               description: The account
               content: { application/json: { schema: { $ref: "#/components/schemas/Account" } } }
-            default: { description: A problem document (RFC 9457) }
+            default: { description: A problem document (RFC 9457), content: { application/problem+json: {} } }
       /v1/accounts/{account}/transfers:
         post:
           summary: Transfers money to another account of the bank
@@ -44,7 +44,7 @@ spec:
             "202":
               description: Debited, and in transit to the payee's unit
               content: { application/json: { schema: { $ref: "#/components/schemas/Receipt" } } }
-            default: { description: A problem document (RFC 9457) }
+            default: { description: A problem document (RFC 9457), content: { application/problem+json: {} } }
       /v1/accounts/{account}/postings/{posting}:
         get:
           summary: Returns a posting with its current state
@@ -56,7 +56,7 @@ spec:
             "200":
               description: The posting
               content: { application/json: { schema: { $ref: "#/components/schemas/Receipt" } } }
-            default: { description: A problem document (RFC 9457) }
+            default: { description: A problem document (RFC 9457), content: { application/problem+json: {} } }
     components:
       securitySchemes:
         token: { type: http, scheme: bearer, bearerFormat: JWT }

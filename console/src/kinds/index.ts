@@ -21,6 +21,7 @@ import HostOverview from './HostOverview.svelte';
 import InvoiceOverview from './InvoiceOverview.svelte';
 import MachineActions from './MachineActions.svelte';
 import MigrationSetOverview from './MigrationSetOverview.svelte';
+import PipelineOverview from './PipelineOverview.svelte';
 import SnapshotActions from './SnapshotActions.svelte';
 import UnitActions from './UnitActions.svelte';
 import UnitOverview from './UnitOverview.svelte';
@@ -125,6 +126,7 @@ export const DOCUMENT_EXTENSIONS: Record<string, { Actions?: DocumentComponent; 
   hosts: { Actions: HostActions, Overview: HostOverview },
   machines: { Actions: MachineActions },
   migrationsets: { Overview: MigrationSetOverview },
+  pipelines: { Overview: PipelineOverview },
   snapshots: { Actions: SnapshotActions },
   invoices: { Overview: InvoiceOverview },
 };

@@ -72,6 +72,15 @@ export const panelsOf = {
     latency('dujiang_gateway_call_duration_seconds_bucket', labelSelector({ service })),
     ...processes(labelSelector({ process: service }), 'dc'),
   ],
+  rollout: (service: string): Panel[] => {
+    const rate = (labels = {}) => requests('dujiang_gateway_rollout_requests_total', labelSelector({ service, ...labels }), 'track');
+    const buckets = `dujiang_gateway_rollout_request_duration_seconds_bucket${labelSelector({ service })}`;
+    return [
+      rate(),
+      { name: 'errors', query: `(${rate({ status: '5xx' }).query} or 0 * ${rate().query}) / ${rate().query}`, unit: 'ratio' },
+      { name: 'latency', query: `histogram_quantile(0.99, sum by (le, track) (rate(${buckets}[1m])))`, unit: 'seconds' },
+    ];
+  },
   instance: (process: string, dc: string, name: string, address: string, hasSidecar: boolean): Panel[] => {
     const selector = labelSelector({ process, dc, instance: address });
     if (hasSidecar) return [requests('dujiang_sidecar_responses_total', selector), ...processes(labelSelector({ dc, name }))];

@@ -18,6 +18,8 @@ const ROUTES = {
   portal: '/portal',
   capacity: '/capacity',
   flows: '/flows',
+  handbook: '/handbook',
+  scorecards: '/scorecards',
   resources: '/*',
   resource: '/*/*',
 };

@@ -8,6 +8,8 @@
   import { Query } from '../api/request.svelte';
   import { session } from '../api/session.svelte';
   import WaveProgress from '../components/databases/WaveProgress.svelte';
+  import CanaryAnalysis from '../components/delivery/CanaryAnalysis.svelte';
+  import RunProgress from '../components/delivery/RunProgress.svelte';
   import ApprovalDialog from '../components/operations/ApprovalDialog.svelte';
   import EventTimeline from '../components/operations/EventTimeline.svelte';
   import EvidenceReport from '../components/operations/EvidenceReport.svelte';
@@ -64,6 +66,8 @@
     <pre>{stringify(operation)}</pre>
   </details>
   {#if spec.type === 'fleet'}<WaveProgress {operation} />{/if}
+  {#if spec.type === 'pipeline-run'}{#key id}<RunProgress {operation} />{/key}{/if}
+  {#if spec.params['release']}<CanaryAnalysis {operation} />{/if}
   <Section title={t().operations.events}><EventTimeline {operation} /></Section>
   {#if spec.type === 'drill' && live.status}
     {#if !finished}
@@ -82,6 +86,6 @@
   <EvidenceReport envelope={evidence.value} standalone={!operation} />
 {:else if evidence.problem}
   <ErrorMessage problem={evidence.problem} />
-{:else if finished && (!operation || session.can('evidence.read'))}
+{:else if finished && operation?.spec.type !== 'pipeline-run' && (!operation || session.can('evidence.read'))}
   <p class="empty">{t().evidence.none}</p>
 {/if}

@@ -13,6 +13,7 @@
   import DatabasePage from './DatabasePage.svelte';
   import ExplorePage from './ExplorePage.svelte';
   import FlowMatrixPage from './FlowMatrixPage.svelte';
+  import HandbookPage from './HandbookPage.svelte';
   import InstancePage from './InstancePage.svelte';
   import OperationListPage from './OperationListPage.svelte';
   import OperationPage from './OperationPage.svelte';
@@ -21,6 +22,7 @@
   import ResourceListPage from './ResourceListPage.svelte';
   import ResourcePage from './ResourcePage.svelte';
   import RunbookPage from './RunbookPage.svelte';
+  import ScorecardPage from './ScorecardPage.svelte';
   import ServiceMapPage from './ServiceMapPage.svelte';
   import UsersPage from './UsersPage.svelte';
 
@@ -39,6 +41,8 @@
 {:else if page === 'portal' || page === 'overview'}<PortalPage />
 {:else if page === 'capacity'}<CapacityPage />
 {:else if page === 'flows'}<FlowMatrixPage />
+{:else if page === 'handbook'}<HandbookPage />
+{:else if page === 'scorecards'}<ScorecardPage />
 {:else if page === 'servicemap'}<ServiceMapPage />
 {:else if page === 'databases'}<DatabaseListPage />
 {:else if page === 'database'}<DatabasePage unit={first} dc={second} />

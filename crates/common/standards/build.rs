@@ -13,12 +13,18 @@ fn collect(dir: &Path, files: &mut Vec<PathBuf>) -> io::Result<()> {
 }
 
 fn main() -> Result<(), Box<dyn std::error::Error>> {
-    let (root, mut files, mut code) = (Path::new("../../../standards").canonicalize()?, Vec::new(), String::new());
+    let (root, mut files, mut code) =
+        (Path::new("../../../standards").canonicalize()?, Vec::new(), String::new());
     println!("cargo::rerun-if-changed={}", root.display());
     collect(&root, &mut files)?;
     files.sort();
     for file in files {
-        writeln!(code, "({:?}, include_str!({:?})),", file.strip_prefix(&root)?.to_string_lossy(), file.to_string_lossy())?;
+        writeln!(
+            code,
+            "({:?}, include_str!({:?})),",
+            file.strip_prefix(&root)?.to_string_lossy(),
+            file.to_string_lossy()
+        )?;
     }
     Ok(fs::write(Path::new(&env::var("OUT_DIR")?).join("built_in.rs"), format!("&[{code}]"))?)
 }

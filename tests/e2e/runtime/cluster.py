@@ -63,6 +63,10 @@ def apply(kind, name, **spec):
     dujiang("apply", "-f", "-", stdin=json.dumps({"apiVersion": "dujiang/v1", "kind": kind, "metadata": {"name": name}, "spec": spec}))
 
 
+def psql(unit, query):
+    return run(DUJIANG, "db", "psql", unit, "--data", DATA, "--", "-Atc", query)
+
+
 def homes():
     return {name: view["unit"]["status"]["home"] for name, view in json.loads(dujiang("status", "-o", "json"))["units"].items()}
 

@@ -1,6 +1,6 @@
 """The conformance suite of the process and Kubernetes runtimes.
 
-Usage: /usr/bin/python3 suite.py [Contract | Failures | CLASS.TEST]...
+Usage: /usr/bin/python3 suite.py [CLASS | CLASS.TEST]...
 
 It needs a running platform with the data centers chengdu-1, chengdu-2 and guiyang-1, the user that runs it, and these variables:
 
@@ -18,9 +18,11 @@ sys.dont_write_bytecode = True
 
 from applications import WORKSPACE
 from contract import Contract
+from delivery import Pipelines, Rollouts, Standards
 from failures import Failures
+from forge import Forge
 
-__all__ = ["Contract", "Failures"]
+__all__ = ["Contract", "Failures", "Forge", "Pipelines", "Rollouts", "Standards"]
 
 
 class TimedResult(unittest.TextTestResult):

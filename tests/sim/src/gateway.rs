@@ -41,6 +41,7 @@ impl World {
         let gateway = &self.gateways[dc];
         let mut report = GatewayReport {
             table: gateway.table.0,
+            canaries: BTreeMap::new(),
             in_flight: BTreeMap::new(),
             held: BTreeMap::new(),
             cutovers: BTreeMap::new(),

@@ -253,11 +253,13 @@ impl World {
             }
             Step::TakeOver => {
                 self.apply(to, target);
-                self.databases[to].rows = self.databases[from].rows.clone();
+                let rows = self.databases[from].rows.clone();
+                self.databases[to].rows = rows;
                 if self.bug == Some(TransferBug::SkipCatchUp) {
                     self.databases[to].rows.pop_last();
                 }
-                self.databases[to].replicated_fence = self.databases[to].fence.clone();
+                let fence = self.databases[to].fence.clone();
+                self.databases[to].replicated_fence = fence;
                 Step::Switch
             }
             Step::Switch => {

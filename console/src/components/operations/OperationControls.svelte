@@ -33,7 +33,7 @@
   {#each availableControls(operation) as verb (verb)}
     <ActionButton
       label={t().operations.controls[verb]}
-      permission="operations.create"
+      permission={operation.spec.target?.kind === 'pipelines' ? 'releases.promote' : 'operations.create'}
       onclick={() => mutation.run(() => controlOperation(operation, verb))}
     />
   {/each}

@@ -22,8 +22,10 @@
 
   const SERVICE_KINDS = ['apis', 'subscriptions', 'configs', 'secrets'];
 
-  /** The cloud's kinds by group. These groups are collapsible. */
+  /** The kinds of the collapsible groups. */
   const KINDS = {
+    delivery: ['pipelines', 'releases', 'freezewindows', 'pipelinesecrets', 'registries'],
+    architecture: ['standards', 'tenantstandards', 'waivers'],
     cloud: ['machines', 'volumes', 'snapshots', 'networks', 'flowrules', 'externalsystems', 'environments', 'projects', 'tenants', 'pools'],
     catalog: ['flavors', 'images', 'templates', 'zones'],
     billing: ['invoices', 'adjustments', 'pricelists'],
@@ -50,6 +52,8 @@
     workloads: session.isTenantUser ? [] : permitted(PAGES.workloads),
     services: [...(session.isTenantUser ? [] : permitted(PAGES.services)), ...readable(SERVICE_KINDS)],
     infrastructure: session.isTenantUser ? [] : [...permitted(PAGES.infrastructure), ...view('capacity', 'pools')],
+    delivery: readable(KINDS.delivery),
+    architecture: [...view('handbook', 'standards'), ...view('scorecards', 'waivers'), ...readable(KINDS.architecture)],
     cloud: readable(KINDS.cloud),
     catalog: readable(KINDS.catalog),
     billing: readable(KINDS.billing),

@@ -3,6 +3,7 @@ import * as access from './access';
 import * as backups from './backups';
 import * as cloud from './cloud';
 import * as common from './common';
+import * as delivery from './delivery';
 import * as operations from './operations';
 import * as resources from './resources';
 import * as services from './services';
@@ -13,6 +14,7 @@ export const en = {
   ...access.messages,
   ...backups.messages,
   ...cloud.messages,
+  ...delivery.messages,
   ...operations.messages,
   ...resources.messages,
   ...services.messages,

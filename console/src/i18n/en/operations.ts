@@ -17,6 +17,7 @@ function describe({ type, params }: OperationSpec): string | undefined {
   const fault = kind === 'units' ? 'primary crash' : 'outage';
   return {
     move: `Move ${unit} to ${to}`,
+    rollout: `Roll ${params['release']} out to ${params['stage']}`,
     failover: `Failover of ${unit} from ${from}`,
     'force-promote': `Force promotion of ${unit} in ${to}`,
     'request-rebuild': `Request rebuild of ${unit} in ${dc}`,
@@ -64,6 +65,11 @@ export const messages = {
     'restore-snapshot': 'Restore snapshot',
     'drain-member': 'Drain member',
     'undrain-member': 'Undrain member',
+    'pipeline-run': 'Run pipeline',
+    rollout: 'Roll out',
+    'emergency-rollout': 'Emergency rollout',
+    rollback: 'Roll back',
+    'lift-hold': 'Resume automatic promotion',
   },
   /** Shown before a workflow is started or approved. Other workflows show their schema's description. */
   effects: {
@@ -172,6 +178,16 @@ export const messages = {
     updated: 'Updated',
     wave: 'Wave started',
     completed: 'Completed',
+    checked: 'Checked',
+    assigned: 'Assigned',
+    step: 'Step',
+    released: 'Released',
+    canary: 'Canary',
+    passed: 'Passed',
+    regression: 'Regression',
+    switching: 'Switching',
+    final: 'Final',
+    starting: 'Starting',
   },
   states: {
     awaiting: 'Awaiting approval',

@@ -17,6 +17,7 @@ function describe({ type, params }: OperationSpec): string | undefined {
   const fault = kind === 'units' ? '主库崩溃' : '整体故障';
   return {
     move: `将 ${unit} 迁移至 ${to}`,
+    rollout: `将 ${params['release']} 发布到 ${params['stage']}`,
     failover: `${unit} 从 ${from} 故障切换`,
     'force-promote': `在 ${to} 强制升主 ${unit}`,
     'request-rebuild': `请求重建 ${unit} 在 ${dc} 的备库`,
@@ -64,6 +65,11 @@ export const messages = {
     'restore-snapshot': '回滚快照',
     'drain-member': '排空节点',
     'undrain-member': '恢复节点',
+    'pipeline-run': '运行流水线',
+    rollout: '发布',
+    'emergency-rollout': '紧急发布',
+    rollback: '回滚',
+    'lift-hold': '恢复自动晋级',
   },
   /** Shown before a workflow is started or approved. Other workflows show their schema's description. */
   effects: {
@@ -169,6 +175,16 @@ export const messages = {
     wave: '批次开始',
     completed: '已完成',
     verifying: '校验数据',
+    checked: '已检查',
+    assigned: '已分配',
+    step: '步骤',
+    released: '已生成发布版本',
+    canary: '灰度',
+    passed: '已通过',
+    regression: '发现异常',
+    switching: '正在切换',
+    final: '已最终完成',
+    starting: '正在启动',
   },
   states: {
     awaiting: '待审批',

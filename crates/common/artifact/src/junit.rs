@@ -21,12 +21,16 @@ pub fn summarize_tests(xml: &str, summary: &mut TestSummary) -> Result<(), Strin
                 }
             }
             Event::End(_) => depth = depth.saturating_sub(1),
-            Event::Eof if depth > 0 || cases.is_empty() => return Err("the report is truncated or has no test case".to_owned()),
+            Event::Eof if depth > 0 || cases.is_empty() => {
+                return Err("the report is truncated or has no test case".to_owned());
+            }
             Event::Eof => break,
             _ => {}
         }
     }
-    for (outcome, count) in [("passed", &mut summary.passed), ("failed", &mut summary.failed), ("skipped", &mut summary.skipped)] {
+    for (outcome, count) in
+        [("passed", &mut summary.passed), ("failed", &mut summary.failed), ("skipped", &mut summary.skipped)]
+    {
         *count += cases.iter().map(|it| u32::from(*it == outcome)).sum::<u32>();
     }
     Ok(())

@@ -36,7 +36,9 @@ impl Layout {
     }
 
     fn write(path: &Path, content: &str) -> Result<(), String> {
-        fs::write(path, content).and_then(|()| File::open(path)?.sync_all()).map_err(file_error("write", path))
+        fs::write(path, content)
+            .and_then(|()| File::open(path)?.sync_all())
+            .map_err(file_error("write", path))
     }
 
     /// Stores a JSON blob, and returns its descriptor.
@@ -55,11 +57,22 @@ impl Layout {
     }
 
     /// Creates the layout, and moves `package` into it. `creator` must be unique, so that no two releases share a digest.
-    pub fn create(&self, package: &Path, (pipeline, creator): (&str, &str), provenance: &Provenance, key: &ReleaseKey) -> Result<SignedImage, String> {
+    pub fn create(
+        &self,
+        package: &Path,
+        (pipeline, creator): (&str, &str),
+        provenance: &Provenance,
+        key: &ReleaseKey,
+    ) -> Result<SignedImage, String> {
         let package_sha256 = sha256_of_file(package)?;
         let blob = self.blob(&package_sha256);
-        let stored = fs::create_dir_all(self.blob("")).and_then(|()| fs::rename(package, &blob)).and_then(|()| File::open(&blob));
-        let size = stored.and_then(|file| file.sync_all().and(file.metadata())).map_err(file_error("write", &blob))?.len();
+        let stored = fs::create_dir_all(self.blob(""))
+            .and_then(|()| fs::rename(package, &blob))
+            .and_then(|()| File::open(&blob));
+        let size = stored
+            .and_then(|file| file.sync_all().and(file.metadata()))
+            .map_err(file_error("write", &blob))?
+            .len();
         let layer = json!({"mediaType": "application/vnd.oci.image.layer.v1.tar", "digest": format!("sha256:{package_sha256}"), "size": size});
         let annotations = json!({"org.opencontainers.image.title": pipeline, "org.opencontainers.image.revision": provenance.commit,
             "org.opencontainers.image.authors": creator});
@@ -74,7 +87,10 @@ impl Layout {
         image["annotations"] = json!({REF_NAME: REFS[0], "kind": "dev.cosignproject.cosign/image"});
         signature["annotations"] = json!({REF_NAME: REFS[1], "kind": "dev.cosignproject.cosign/sigs"});
         Self::write(&self.0.join("oci-layout"), r#"{"imageLayoutVersion":"1.0.0"}"#)?;
-        Self::write(&self.0.join("index.json"), &json!({"schemaVersion": 2, "manifests": [image, signature]}).to_string())?;
+        Self::write(
+            &self.0.join("index.json"),
+            &json!({"schemaVersion": 2, "manifests": [image, signature]}).to_string(),
+        )?;
         Ok(SignedImage { digest, package_sha256 })
     }
 
@@ -88,9 +104,13 @@ impl Layout {
     /// The digest that the key has signed.
     fn signed_digest(&self, key: &ReleaseKey) -> Option<Value> {
         let index: Value = serde_json::from_slice(&fs::read(self.0.join("index.json")).ok()?).ok()?;
-        let descriptor = index["manifests"].as_array()?.iter().find(|it| it["annotations"][REF_NAME] == REFS[1])?;
+        let descriptor =
+            index["manifests"].as_array()?.iter().find(|it| it["annotations"][REF_NAME] == REFS[1])?;
         let layer = &self.read(&descriptor["digest"])?.1["layers"][0];
-        let ((bytes, claim), signature) = (self.read(&layer["digest"])?, BASE64.decode(layer["annotations"][SIGNATURE].as_str()?.as_bytes()).ok()?);
+        let ((bytes, claim), signature) = (
+            self.read(&layer["digest"])?,
+            BASE64.decode(layer["annotations"][SIGNATURE].as_str()?.as_bytes()).ok()?,
+        );
         key.verify(&bytes, &signature).then(|| claim["critical"]["image"]["docker-manifest-digest"].clone())
     }
 
@@ -101,7 +121,8 @@ impl Layout {
         if self.signed_digest(key) != Some(digest) {
             return Err("it has no valid signature of this platform".to_owned());
         }
-        let (package, expected) = (self.blob(&image.package_sha256), format!("sha256:{}", image.package_sha256));
+        let (package, expected) =
+            (self.blob(&image.package_sha256), format!("sha256:{}", image.package_sha256));
         if manifest["layers"][0]["digest"] != expected || sha256_of_file(&package)? != image.package_sha256 {
             return Err("its package was altered".to_owned());
         }

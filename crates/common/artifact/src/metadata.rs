@@ -42,8 +42,16 @@ impl Metadata {
         let read = |path: &Path| fs::read_to_string(path).map_err(file_error("read", path));
         let mut names = vec![PROJECT_FILE.to_owned()];
         names.extend(OPENAPI_FILES.iter().filter(|name| dir.join(name).exists()).map(ToString::to_string));
-        let migrations = fs::read_dir(dir.join(MIGRATIONS)).into_iter().flatten().flatten().map(|entry| PathBuf::from(entry.file_name()));
-        names.extend(migrations.filter(|name| name.extension().is_some_and(|it| it == "sql")).map(|name| format!("{MIGRATIONS}{}", name.display())));
+        let migrations = fs::read_dir(dir.join(MIGRATIONS))
+            .into_iter()
+            .flatten()
+            .flatten()
+            .map(|entry| PathBuf::from(entry.file_name()));
+        names.extend(
+            migrations
+                .filter(|name| name.extension().is_some_and(|it| it == "sql"))
+                .map(|name| format!("{MIGRATIONS}{}", name.display())),
+        );
         let mut files = BTreeMap::from([(PROVENANCE_FILE.to_owned(), json!(outputs.provenance).to_string())]);
         for name in names {
             files.insert(name.clone(), read(&dir.join(name))?);
@@ -53,11 +61,14 @@ impl Metadata {
         }
         let packaged = list_files(dir, project)?;
         if project.image.is_some() {
-            let inline: Result<BTreeMap<_, _>, _> = packaged.iter().map(|name| read(&dir.join(name)).map(|text| (name, text))).collect();
+            let inline: Result<BTreeMap<_, _>, _> =
+                packaged.iter().map(|name| read(&dir.join(name)).map(|text| (name, text))).collect();
             files.insert(INLINE_FILES.to_owned(), json!(inline?).to_string());
         }
         let component = |name: &String| {
-            sha256_of_file(&dir.join(name)).map(|hash| json!({"type": "file", "name": name, "hashes": [{"alg": "SHA-256", "content": hash}]}))
+            sha256_of_file(&dir.join(name)).map(
+                |hash| json!({"type": "file", "name": name, "hashes": [{"alg": "SHA-256", "content": hash}]}),
+            )
         };
         let generate = || {
             let components: Value = packaged.iter().map(component).collect::<Result<_, _>>()?;
@@ -73,9 +84,14 @@ impl Metadata {
 
     /// The project, with its image pinned to the built one.
     pub fn project(&self) -> Result<Project, String> {
-        let mut project = Project::parse(self.file(PROJECT_FILE)?).map_err(|(_, cause)| format!("{PROJECT_FILE}: {cause}"))?;
+        let mut project = Project::parse(self.file(PROJECT_FILE)?)
+            .map_err(|(_, cause)| format!("{PROJECT_FILE}: {cause}"))?;
         if project.image.is_some() {
-            let image = self.provenance()?.image.or(project.image).filter(|image| image.rsplit_once("@sha256:").is_some_and(|(_, hash)| is_commit(hash)));
+            let image = self
+                .provenance()?
+                .image
+                .or(project.image)
+                .filter(|image| image.rsplit_once("@sha256:").is_some_and(|(_, hash)| is_commit(hash)));
             project.image = Some(image.ok_or("a release needs the digest of its image; set pipeline.image_digest, or pass --image NAME@sha256:…")?);
         }
         Ok(project)
@@ -83,8 +99,13 @@ impl Metadata {
 
     /// The commit and the image.
     pub fn provenance(&self) -> Result<Provenance, String> {
-        let provenance: Provenance = serde_json::from_str(self.file(PROVENANCE_FILE)?).map_err(|error| format!("{PROVENANCE_FILE}: {error}"))?;
-        if is_commit(&provenance.commit) { Ok(provenance) } else { Err(format!("{PROVENANCE_FILE}: the commit is not a full hash")) }
+        let provenance: Provenance = serde_json::from_str(self.file(PROVENANCE_FILE)?)
+            .map_err(|error| format!("{PROVENANCE_FILE}: {error}"))?;
+        if is_commit(&provenance.commit) {
+            Ok(provenance)
+        } else {
+            Err(format!("{PROVENANCE_FILE}: the commit is not a full hash"))
+        }
     }
 
     /// The text files of a project that has an image.
@@ -119,7 +140,8 @@ impl Metadata {
 
     /// The number of top-level components in the SBOM.
     pub fn components(&self) -> Result<usize, String> {
-        let sbom: Value = serde_json::from_str(self.file(SBOM_FILE)?).map_err(|error| format!("{SBOM_FILE}: {error}"))?;
+        let sbom: Value =
+            serde_json::from_str(self.file(SBOM_FILE)?).map_err(|error| format!("{SBOM_FILE}: {error}"))?;
         Ok(sbom["components"].as_array().map_or(0, Vec::len))
     }
 

@@ -26,10 +26,15 @@ pub(crate) fn list_files(dir: &Path, project: &Project) -> Result<BTreeSet<Strin
         let metadata = fs::metadata(&path).map_err(file_error("read", &path))?;
         if metadata.is_dir() {
             for entry in fs::read_dir(&path).map_err(file_error("list", &path))? {
-                pending.push(format!("{name}/{}", entry.map_err(file_error("list", &path))?.file_name().display()));
+                pending.push(format!(
+                    "{name}/{}",
+                    entry.map_err(file_error("list", &path))?.file_name().display()
+                ));
             }
         } else if !metadata.is_file() || name.starts_with(METADATA_DIR) || files.len() >= FILES_MAX {
-            return Err(format!("{name}: a package has at most {FILES_MAX} regular files, outside {METADATA_DIR}"));
+            return Err(format!(
+                "{name}: a package has at most {FILES_MAX} regular files, outside {METADATA_DIR}"
+            ));
         } else {
             files.insert(name);
         }
@@ -58,25 +63,39 @@ pub fn pack(dir: &Path, project: &Project, metadata: &Metadata, output: impl Wri
     let mut total = 0;
     for name in list_files(dir, project)? {
         let path = dir.join(&name);
-        let (mut file, info) = File::open(&path).and_then(|file| file.metadata().map(|info| (file, info))).map_err(file_error("read", &path))?;
+        let (mut file, info) = File::open(&path)
+            .and_then(|file| file.metadata().map(|info| (file, info)))
+            .map_err(file_error("read", &path))?;
         total += info.len();
         if total > PACKAGE_BYTES_MAX {
             return Err("the files exceed 1 GiB".to_owned());
         }
         append(&name, info.len(), mode(info.permissions().mode()), &mut file)?;
     }
-    builder.into_inner().and_then(|mut output| output.flush()).map_err(|error| format!("cannot write the package: {error}"))
+    builder
+        .into_inner()
+        .and_then(|mut output| output.flush())
+        .map_err(|error| format!("cannot write the package: {error}"))
 }
 
 /// Visits the files of an untrusted package. Fails at a link, a device, a repeated path or one that leaves the directory.
-fn visit(package: &Path, mut visitor: impl FnMut(String, &mut Entry<'_, File>) -> io::Result<()>) -> Result<(), String> {
+fn visit(
+    package: &Path,
+    mut visitor: impl FnMut(String, &mut Entry<'_, File>) -> io::Result<()>,
+) -> Result<(), String> {
     let mut visit_all = || {
         let (mut archive, mut seen) = (Archive::new(File::open(package)?), BTreeSet::new());
         for entry in archive.entries_with_seek()? {
             let mut entry = entry?;
             let name = String::from_utf8(entry.path_bytes().into_owned()).map_err(io::Error::other)?;
-            if !entry.header().entry_type().is_file() || !is_inside(&name) || name.len() > 1_024 || !seen.insert(name.clone()) {
-                return Err(io::Error::other(format!("{name:?} is not a regular file with a relative path of its own")));
+            if !entry.header().entry_type().is_file()
+                || !is_inside(&name)
+                || name.len() > 1_024
+                || !seen.insert(name.clone())
+            {
+                return Err(io::Error::other(format!(
+                    "{name:?} is not a regular file with a relative path of its own"
+                )));
             }
             visitor(name, &mut entry)?;
         }
@@ -104,7 +123,9 @@ pub fn read_metadata(package: &Path) -> Result<Metadata, String> {
 pub fn unpack(package: &Path, dir: &Path) -> Result<(), String> {
     let create_dir = |path: &Path| {
         fs::create_dir_all(path)?;
-        path.ancestors().take_while(|it| it.starts_with(dir)).try_for_each(|it| fs::set_permissions(it, Permissions::from_mode(0o755)))
+        path.ancestors()
+            .take_while(|it| it.starts_with(dir))
+            .try_for_each(|it| fs::set_permissions(it, Permissions::from_mode(0o755)))
     };
     create_dir(dir).map_err(file_error("create", dir))?;
     visit(package, |name, entry| {

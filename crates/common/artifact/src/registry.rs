@@ -13,14 +13,17 @@ pub fn reference(registry: &RegistrySpec, pipeline: &str, digest: &str) -> Strin
 
 /// The local and the remote name of the signature, whose tag is cosign's, and of the image.
 fn names(layout: &Layout, registry: &RegistrySpec, pipeline: &str, digest: &str) -> [[String; 2]; 2] {
-    let (tag, [image, signature]) = (format!("docker://{}/{pipeline}:{}", registry.prefix, digest.replace(':', "-")), REFS);
+    let (tag, [image, signature]) =
+        (format!("docker://{}/{pipeline}:{}", registry.prefix, digest.replace(':', "-")), REFS);
     let local = |name| format!("oci:{}:{name}", layout.0.display());
     [[local(signature), format!("{tag}.sig")], [local(image), format!("{tag}.release")]]
 }
 
 /// Uploads a release.
 pub fn push(layout: &Layout, registry: &RegistrySpec, pipeline: &str, digest: &str) -> Result<(), String> {
-    names(layout, registry, pipeline, digest).iter().try_for_each(|[local, remote]| copy(registry, local, remote))
+    names(layout, registry, pipeline, digest)
+        .iter()
+        .try_for_each(|[local, remote]| copy(registry, local, remote))
 }
 
 /// Downloads a release, without verifying its signature.
@@ -35,6 +38,14 @@ fn copy(registry: &RegistrySpec, from: &str, to: &str) -> Result<(), String> {
     command.args(["--insecure-policy", "--command-timeout=10m", "copy", "--quiet", "--preserve-digests"]);
     command.args(["src", "dest"].map(|side| format!("--{side}-tls-verify={}", !registry.insecure)));
     command.args(registry.auth_file.iter().map(|file| format!("--authfile={file}")));
-    let output = command.args([from, to]).stdin(Stdio::null()).output().map_err(|error| format!("cannot run skopeo: {error}; install it on the control hosts"))?;
-    if output.status.success() { Ok(()) } else { Err(format!("cannot copy {from} to {to}: {}", String::from_utf8_lossy(&output.stderr).trim())) }
+    let output = command
+        .args([from, to])
+        .stdin(Stdio::null())
+        .output()
+        .map_err(|error| format!("cannot run skopeo: {error}; install it on the control hosts"))?;
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(format!("cannot copy {from} to {to}: {}", String::from_utf8_lossy(&output.stderr).trim()))
+    }
 }

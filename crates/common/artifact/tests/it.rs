@@ -14,8 +14,10 @@ fn package_round_trips_and_every_alteration_is_detected() {
     fs::create_dir(dir.join("lib")).unwrap();
     fs::write(dir.join("lib/a.py"), "pass").unwrap();
     fs::write(dir.join("dujiang.yaml"), text).unwrap();
-    let provenance = Provenance { commit: "a".repeat(40), committed_at: jiff::Timestamp::UNIX_EPOCH, image: None };
-    let (project, outputs) = (Project::parse(text).unwrap(), BuildOutputs { provenance, junit: Vec::new(), sbom: None });
+    let provenance =
+        Provenance { commit: "a".repeat(40), committed_at: jiff::Timestamp::UNIX_EPOCH, image: None };
+    let (project, outputs) =
+        (Project::parse(text).unwrap(), BuildOutputs { provenance, junit: Vec::new(), sbom: None });
     let metadata = Metadata::collect(dir, &project, &outputs).unwrap();
     pack(dir, &project, &metadata, fs::File::create(dir.join("package")).unwrap()).unwrap();
     let (layout, key) = (Layout(dir.join("layout")), ReleaseKey::generate().unwrap());
@@ -26,10 +28,15 @@ fn package_round_trips_and_every_alteration_is_detected() {
     unpack(&package, &dir.join("out")).unwrap();
     assert_eq!(fs::read_to_string(dir.join("out/lib/a.py")).unwrap(), "pass");
 
-    assert!(layout.verify(&image, &ReleaseKey::generate().unwrap()).unwrap_err().contains("no valid signature"));
+    assert!(
+        layout.verify(&image, &ReleaseKey::generate().unwrap()).unwrap_err().contains("no valid signature")
+    );
     let blobs = fs::read_dir(layout.blob("")).unwrap().map(|entry| entry.unwrap().path());
     // Nothing reads the two image configurations.
-    for path in blobs.chain([layout.0.join("index.json")]).filter(|path| !fs::read_to_string(path).unwrap().contains("rootfs")) {
+    for path in blobs
+        .chain([layout.0.join("index.json")])
+        .filter(|path| !fs::read_to_string(path).unwrap().contains("rootfs"))
+    {
         let original = fs::read(&path).unwrap();
         fs::write(&path, [&original[..], b"x"].concat()).unwrap();
         assert!(layout.verify(&image, &key).is_err(), "{}", path.display());
@@ -40,7 +47,9 @@ fn package_round_trips_and_every_alteration_is_detected() {
 #[test]
 fn rejects_links_and_escaping_paths() {
     let dir = tempfile::tempdir().unwrap();
-    for (name, kind) in [("../a", tar::EntryType::Regular), ("/a", tar::EntryType::Regular), ("a", tar::EntryType::Symlink)] {
+    for (name, kind) in
+        [("../a", tar::EntryType::Regular), ("/a", tar::EntryType::Regular), ("a", tar::EntryType::Symlink)]
+    {
         let mut header = tar::Header::new_gnu();
         header.as_mut_bytes()[..name.len()].copy_from_slice(name.as_bytes());
         header.set_entry_type(kind);

@@ -192,7 +192,10 @@ impl Request {
         let exchange = async {
             let response = request.send().await.map_err(|source| self.client.unreachable(source))?;
             for value in response.headers().get_all(reqwest::header::WARNING) {
-                let text = value.as_bytes().strip_prefix(b"299 - ").and_then(|it| serde_json::from_slice::<String>(it).ok());
+                let text = value
+                    .as_bytes()
+                    .strip_prefix(b"299 - ")
+                    .and_then(|it| serde_json::from_slice::<String>(it).ok());
                 text.inspect(|text| (self.client.on_warning)(text));
             }
             if response.status().is_success() {

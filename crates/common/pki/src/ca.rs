@@ -21,8 +21,8 @@ use crate::bundle::{Bundle, write_secret};
 use crate::engine::EngineIdentity;
 use crate::error::Error;
 use crate::issuer::TokenIssuer;
-use crate::revocation;
 use crate::release_key::ReleaseKey;
+use crate::revocation;
 use crate::spiffe::{Role, SpiffeId, application_dns_name};
 
 /// Default certificate lifetime. Renewal at the halfway point tolerates a control plane outage of 12 hours.

@@ -27,6 +27,8 @@ impl ReleaseKey {
 
     /// Whether this key has signed the message.
     pub fn verify(&self, message: &[u8], signature: &[u8]) -> bool {
-        UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, self.0.public_key_raw()).verify(message, signature).is_ok()
+        UnparsedPublicKey::new(&ECDSA_P256_SHA256_ASN1, self.0.public_key_raw())
+            .verify(message, signature)
+            .is_ok()
     }
 }

@@ -29,7 +29,9 @@ fn read_files(root: &Path, is_selected: impl Fn(&str) -> bool) -> Result<Files, 
                 pending.extend((!name.starts_with('.') && !SKIPPED.contains(&name.as_str())).then_some(path));
             } else if is_selected(&relative) {
                 let mut text = String::new();
-                match File::open(&path).and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text)) {
+                match File::open(&path)
+                    .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text))
+                {
                     Ok(length) if length as u64 <= FILE_BYTES_MAX => drop(files.insert(relative, text)),
                     Ok(_) => return Err(format!("{} exceeds 16 MiB", path.display())),
                     Err(error) => return Err(format!("cannot read {}: {error}", path.display())),
@@ -49,18 +51,28 @@ pub fn read_project(dir: &Path) -> Result<Files, String> {
 pub fn read_standards(dir: &Path) -> Result<BTreeMap<String, StandardSpec>, String> {
     let mut files = read_files(dir, |_| true)?;
     if files.contains_key(METADATA_FILE) {
-        let id = dir.canonicalize().ok().and_then(|dir| Some(dir.file_name()?.to_str()?.to_owned())).unwrap_or_default();
+        let id = dir
+            .canonicalize()
+            .ok()
+            .and_then(|dir| Some(dir.file_name()?.to_str()?.to_owned()))
+            .unwrap_or_default();
         files = files.into_iter().map(|(path, text)| (format!("{id}/{path}"), text)).collect();
     }
     let standards = assemble(&files)?;
-    if standards.is_empty() { Err(format!("{} contains no {METADATA_FILE}", dir.display())) } else { Ok(standards) }
+    if standards.is_empty() {
+        Err(format!("{} contains no {METADATA_FILE}", dir.display()))
+    } else {
+        Ok(standards)
+    }
 }
 
 /// The standards that the platform ships, at `warn`.
 pub fn built_in() -> BTreeMap<String, StandardSpec> {
     let files = BUILT_IN.iter().map(|(path, text)| ((*path).to_owned(), (*text).to_owned())).collect();
     let mut standards = assemble(&files).expect("a test reads the built-in standards");
-    standards.values_mut().for_each(|standard| standard.enforcement = Enforcement::Warn);
+    for standard in standards.values_mut() {
+        standard.enforcement = Enforcement::Warn;
+    }
     standards
 }
 
@@ -70,11 +82,16 @@ fn assemble(files: &Files) -> Result<BTreeMap<String, StandardSpec>, String> {
         if standards.contains_key(id) {
             continue;
         }
-        let file = |name: &str| files.get(&format!("{id}/{name}")).ok_or_else(|| format!("{id}/{name} is missing"));
-        let mut spec: StandardSpec = serde_saphyr::from_str(file(METADATA_FILE)?).map_err(|error| format!("{id}/{METADATA_FILE}: {error}"))?;
+        let file =
+            |name: &str| files.get(&format!("{id}/{name}")).ok_or_else(|| format!("{id}/{name} is missing"));
+        let mut spec: StandardSpec = serde_saphyr::from_str(file(METADATA_FILE)?)
+            .map_err(|error| format!("{id}/{METADATA_FILE}: {error}"))?;
         spec.rule.clone_from(file("rule.rego")?);
         let prefix = format!("{id}/examples/");
-        spec.examples = files.iter().filter_map(|(path, text)| Some((path.strip_prefix(&prefix)?.to_owned(), text.clone()))).collect();
+        spec.examples = files
+            .iter()
+            .filter_map(|(path, text)| Some((path.strip_prefix(&prefix)?.to_owned(), text.clone())))
+            .collect();
         standards.insert(id.to_owned(), spec);
     }
     Ok(standards)

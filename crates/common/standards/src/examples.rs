@@ -20,7 +20,11 @@ pub fn test_examples(id: &str, standard: &StandardSpec, is_tenants: bool) -> Vec
         return invalid.0.iter().map(ToString::to_string).collect();
     }
     let only = BTreeMap::from([(id.to_owned(), standard.clone())]);
-    let rulebook = if is_tenants { Rulebook::of_tenant(only) } else { Rulebook { standards: only, ..Rulebook::default() } };
+    let rulebook = if is_tenants {
+        Rulebook::of_tenant(only)
+    } else {
+        Rulebook { standards: only, ..Rulebook::default() }
+    };
     let run = |(name, text): (&String, &String)| {
         let kind = match standard.scope.as_str() {
             "Migration" => FileKind::Migration,
@@ -29,10 +33,22 @@ pub fn test_examples(id: &str, standard: &StandardSpec, is_tenants: bool) -> Vec
             _ if text.lines().any(|line| line.starts_with("kind:")) => FileKind::Yaml,
             _ => FileKind::Project,
         };
-        let previous_openapi = document(text).ok().filter(|_| kind == FileKind::OpenApi).and_then(|it| Some(it.get("x-previous")?.to_string()));
-        let options = SourceOptions { zone: standard.zones.first().cloned(), environment: Some(id.to_owned()), previous_openapi, ..SourceOptions::default() };
+        let previous_openapi = document(text)
+            .ok()
+            .filter(|_| kind == FileKind::OpenApi)
+            .and_then(|it| Some(it.get("x-previous")?.to_string()));
+        let options = SourceOptions {
+            zone: standard.zones.first().cloned(),
+            environment: Some(id.to_owned()),
+            previous_openapi,
+            ..SourceOptions::default()
+        };
         let report = rulebook.check(&subjects_of_file(kind, name, text, &options), Timestamp::UNIX_EPOCH);
-        let cause = match (report.findings.iter().find(|it| it.is_error), report.findings.first(), name.starts_with("pass")) {
+        let cause = match (
+            report.findings.iter().find(|it| it.is_error),
+            report.findings.first(),
+            name.starts_with("pass"),
+        ) {
             (Some(error), ..) => error.message.clone(),
             _ if report.checks == 0 => format!("it contains no {}", standard.scope),
             (_, Some(finding), true) => format!("it should pass, but {}", finding.message),

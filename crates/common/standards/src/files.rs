@@ -15,7 +15,8 @@ use crate::subject::{InputError, RESOURCE_KINDS, Source, Subject};
 
 static KINDS: LazyLock<Registry> = LazyLock::new(dujiang_iaas::kinds::registry);
 /// The lists of a platform manifest, with the kind of their entries.
-const MANIFEST_LISTS: [(&str, Option<&str>); 3] = [("applications", Some("Application")), ("units", Some("Unit")), ("resources", None)];
+const MANIFEST_LISTS: [(&str, Option<&str>); 3] =
+    [("applications", Some("Application")), ("units", Some("Unit")), ("resources", None)];
 
 /// What the files themselves do not say.
 #[derive(Debug, Clone, Default)]
@@ -64,28 +65,43 @@ pub fn subjects_of_files(files: &BTreeMap<String, String>, options: &SourceOptio
         environment: options.environment.clone().or_else(|| project?.environment),
         ..options.clone()
     };
-    let subjects = |(path, text): (&String, &String)| Some(subjects_of_file(FileKind::of(path)?, path, text, &options));
+    let subjects =
+        |(path, text): (&String, &String)| Some(subjects_of_file(FileKind::of(path)?, path, text, &options));
     files.iter().filter_map(subjects).flatten().collect()
 }
 
-pub(crate) fn subjects_of_file(kind: FileKind, path: &str, text: &str, options: &SourceOptions) -> Vec<Subject> {
+pub(crate) fn subjects_of_file(
+    kind: FileKind,
+    path: &str,
+    text: &str,
+    options: &SourceOptions,
+) -> Vec<Subject> {
     let (name, text) = (options.name.as_deref().unwrap_or_default(), text.trim_start_matches('\u{feff}'));
     let source = |is_flat| Source { text: Arc::from(text), document: 0, prefix: String::new(), is_flat };
     let parsed = match kind {
         FileKind::Project => project(text, options.name.as_deref(), &source(true)),
-        FileKind::Migration => Ok(vec![Subject::migration(name, &Migration { version: 0, sql: text.to_owned() })]),
+        FileKind::Migration => {
+            Ok(vec![Subject::migration(name, &Migration { version: 0, sql: text.to_owned() })])
+        }
         FileKind::OpenApi => document(text).map(|current| {
             let previous = options.previous_openapi.as_deref().and_then(|text| document(text).ok());
-            vec![Subject { source: Some(source(false)), ..Subject::openapi(name, &current, previous.as_ref()) }]
+            vec![Subject {
+                source: Some(source(false)),
+                ..Subject::openapi(name, &current, previous.as_ref())
+            }]
         }),
-        FileKind::Sbom => sbom(text).map(|facts| vec![Subject { source: Some(source(false)), ..Subject::new("Sbom", name, Ok(facts)) }]),
+        FileKind::Sbom => sbom(text).map(|facts| {
+            vec![Subject { source: Some(source(false)), ..Subject::new("Sbom", name, Ok(facts)) }]
+        }),
         FileKind::Yaml => resources(&source(false)),
     };
     let mut subjects = parsed.unwrap_or_else(|error| vec![Subject::new("File", name, Err(error))]);
     for subject in &mut subjects {
-        let label = subject.facts.as_ref().ok().and_then(|facts| Some(facts["labels"]["zone"].as_str()?.to_owned()));
+        let label =
+            subject.facts.as_ref().ok().and_then(|facts| Some(facts["labels"]["zone"].as_str()?.to_owned()));
         subject.zone = label.or_else(|| options.zone.clone()).unwrap_or_else(|| subject.zone.clone());
-        (subject.file, subject.owner_scope) = (Some(path.to_owned()), options.environment.clone().unwrap_or_default());
+        (subject.file, subject.owner_scope) =
+            (Some(path.to_owned()), options.environment.clone().unwrap_or_default());
     }
     subjects
 }
@@ -98,15 +114,22 @@ fn yaml_error(error: &serde_saphyr::Error) -> InputError {
 /// Parses JSON or YAML.
 pub(crate) fn document(text: &str) -> Result<Value, InputError> {
     if text.trim_start().starts_with("{\"") || text.starts_with("{\n") {
-        return serde_json::from_str(text).map_err(|error| (Some(error.line()), format!("invalid JSON: {error}")));
+        return serde_json::from_str(text)
+            .map_err(|error| (Some(error.line()), format!("invalid JSON: {error}")));
     }
     serde_saphyr::from_str(text).map_err(|error| yaml_error(&error))
 }
 
 /// Applies the API's defaults, so that rules see what admission would.
 fn resource(kind: &str, name: &str, input: &Value, source: &Source) -> Result<Vec<Subject>, InputError> {
-    let Some(kind) = KINDS.find(kind).filter(|it| RESOURCE_KINDS.iter().any(|(kind, _)| *kind == it.info.kind)) else { return Ok(Vec::new()) };
-    let document = kind.decode(name, input, None, Timestamp::UNIX_EPOCH).map_err(|error| (None, format!("{name}: {error}")))?;
+    let Some(kind) =
+        KINDS.find(kind).filter(|it| RESOURCE_KINDS.iter().any(|(kind, _)| *kind == it.info.kind))
+    else {
+        return Ok(Vec::new());
+    };
+    let document = kind
+        .decode(name, input, None, Timestamp::UNIX_EPOCH)
+        .map_err(|error| (None, format!("{name}: {error}")))?;
     let mut subjects = Subject::of_resource(&document, None);
     for subject in subjects.iter_mut().filter(|subject| subject.kind != "Migration") {
         let prefix = if subject.kind == "OpenApi" { "spec.openapi" } else { &source.prefix };
@@ -130,12 +153,18 @@ fn resources(source: &Source) -> Result<Vec<Subject>, InputError> {
     if !source.text.lines().any(is_marker) {
         return Ok(Vec::new());
     }
-    let (documents, mut subjects): (Vec<Value>, _) = (serde_saphyr::from_multiple(&source.text).map_err(|error| yaml_error(&error))?, Vec::new());
+    let (documents, mut subjects): (Vec<Value>, _) =
+        (serde_saphyr::from_multiple(&source.text).map_err(|error| yaml_error(&error))?, Vec::new());
     for (index, document) in documents.iter().enumerate() {
         let source = Source { document: index, ..source.clone() };
         let is_own = document["apiVersion"].as_str().is_none_or(|version| version.starts_with("dujiang/"));
         if let Some(kind) = document["kind"].as_str().filter(|_| is_own) {
-            subjects.extend(resource(kind, document["metadata"]["name"].as_str().unwrap_or_default(), document, &source)?);
+            subjects.extend(resource(
+                kind,
+                document["metadata"]["name"].as_str().unwrap_or_default(),
+                document,
+                &source,
+            )?);
         } else if document["regions"].is_array() {
             subjects.extend(manifest(document, &source)?);
         }
@@ -147,22 +176,38 @@ fn manifest(root: &Value, source: &Source) -> Result<Vec<Subject>, InputError> {
     let list = |value: &Value| value.as_array().cloned().unwrap_or_default().into_iter().enumerate();
     let mut entries = Vec::new();
     for (field, kind) in MANIFEST_LISTS {
-        entries.extend(list(&root[field]).map(|(index, entry)| (format!("{field}[{index}]"), kind, entry, None)));
+        entries.extend(
+            list(&root[field]).map(|(index, entry)| (format!("{field}[{index}]"), kind, entry, None)),
+        );
     }
     for (outer, region) in list(&root["regions"]) {
-        let entry = |(index, entry)| (format!("regions[{outer}].data_centers[{index}]"), Some("DataCenter"), entry, Some(region["name"].clone()));
+        let entry = |(index, entry)| {
+            (
+                format!("regions[{outer}].data_centers[{index}]"),
+                Some("DataCenter"),
+                entry,
+                Some(region["name"].clone()),
+            )
+        };
         entries.extend(list(&region["data_centers"]).map(entry));
     }
     let mut subjects = Vec::new();
     for (prefix, kind, entry, region) in entries {
         let Value::Object(mut spec) = entry else { return Err((None, format!("{prefix} is not a mapping"))) };
-        let [name, own_kind, _] = ["name", "kind", "launcher"].map(|field| spec.remove(field).unwrap_or_default());
+        let [name, own_kind, _] =
+            ["name", "kind", "launcher"].map(|field| spec.remove(field).unwrap_or_default());
         spec.extend(region.map(|region| ("region".to_owned(), region)));
         for field in ["args", "env", "slots"] {
             spec.entry(field).and_modify(|value| *value = stringify_numbers(value.take()));
         }
-        let (kind, name) = (kind.or(own_kind.as_str()).unwrap_or_default(), name.as_str().unwrap_or_default());
-        subjects.extend(resource(kind, name, &json!({"spec": spec}), &Source { prefix, is_flat: true, ..source.clone() })?);
+        let (kind, name) =
+            (kind.or(own_kind.as_str()).unwrap_or_default(), name.as_str().unwrap_or_default());
+        subjects.extend(resource(
+            kind,
+            name,
+            &json!({"spec": spec}),
+            &Source { prefix, is_flat: true, ..source.clone() },
+        )?);
     }
     Ok(subjects)
 }
@@ -176,13 +221,23 @@ fn sbom(text: &str) -> Result<Value, InputError> {
     let (mut pending, mut components) = (vec![(String::new(), &document)], Vec::new());
     while let Some((parent, holder)) = pending.pop() {
         for (index, component) in holder["components"].as_array().into_iter().flatten().enumerate() {
-            let (path, text) = (format!("{parent}components[{index}]"), |field: &str| component[field].as_str().unwrap_or_default());
+            let (path, text) = (format!("{parent}components[{index}]"), |field: &str| {
+                component[field].as_str().unwrap_or_default()
+            });
             let declared = component["licenses"].as_array().into_iter().flatten();
-            let expressions = declared.filter_map(|it| [&it["expression"], &it["license"]["id"], &it["license"]["name"]].into_iter().find_map(Value::as_str));
+            let expressions = declared.filter_map(|it| {
+                [&it["expression"], &it["license"]["id"], &it["license"]["name"]]
+                    .into_iter()
+                    .find_map(Value::as_str)
+            });
             let alternatives = |term: &str| -> Vec<String> {
-                term.split(" OR ").flat_map(|it| it.split('/')).map(|it| it.trim_matches(['(', ')', ' ']).to_owned()).collect()
+                term.split(" OR ")
+                    .flat_map(|it| it.split('/'))
+                    .map(|it| it.trim_matches(['(', ')', ' ']).to_owned())
+                    .collect()
             };
-            let licenses: Vec<_> = expressions.flat_map(|expression| expression.split(" AND ")).map(alternatives).collect();
+            let licenses: Vec<_> =
+                expressions.flat_map(|expression| expression.split(" AND ")).map(alternatives).collect();
             components.push(json!({"path": path, "type": text("type"), "name": text("name"), "version": text("version"), "licenses": licenses}));
             pending.push((format!("{path}."), component));
         }

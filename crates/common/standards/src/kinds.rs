@@ -111,30 +111,57 @@ pub enum Enforcement {
 impl StandardSpec {
     /// Whether both have the same findings.
     pub fn has_same_rule(&self, other: &Self) -> bool {
-        (&self.rule, &self.scope, &self.zones, self.level) == (&other.rule, &other.scope, &other.zones, other.level)
+        (&self.rule, &self.scope, &self.zones, self.level)
+            == (&other.rule, &other.scope, &other.zones, other.level)
     }
 
     /// The errors that do not depend on a stored version. The examples are not run.
     pub(crate) fn validate_content(&self, errors: &mut FieldErrors) {
         let scopes = || RESOURCE_KINDS.iter().map(|(kind, _)| *kind).chain(SOURCE_KINDS);
-        errors.require(scopes().any(|it| it == self.scope), "spec.scope", format!("must be one of {}", join(scopes())));
+        errors.require(
+            scopes().any(|it| it == self.scope),
+            "spec.scope",
+            format!("must be one of {}", join(scopes())),
+        );
         let is_zone = |zone: &String| ["dev-test", "dmz", "internal"].contains(&zone.as_str());
-        errors.require(self.zones.iter().all(is_zone), "spec.zones", "must be among dev-test, dmz and internal");
-        for (field, text) in [("spec.title", &self.title), ("spec.rationale", &self.rationale), ("spec.remedy", &self.remedy)] {
-            errors.require(!text.en.is_empty() && !text.zh.is_empty(), field, "needs an English and a Chinese text");
+        errors.require(
+            self.zones.iter().all(is_zone),
+            "spec.zones",
+            "must be among dev-test, dmz and internal",
+        );
+        for (field, text) in
+            [("spec.title", &self.title), ("spec.rationale", &self.rationale), ("spec.remedy", &self.remedy)]
+        {
+            errors.require(
+                !text.en.is_empty() && !text.zh.is_empty(),
+                field,
+                "needs an English and a Chinese text",
+            );
         }
         errors.require(self.rule.len() <= RULE_BYTES_MAX, "spec.rule", "exceeds 8 KiB");
-        errors.require(serde_json::json!(self).to_string().len() <= STANDARD_BYTES_MAX, "spec", "exceeds 32 KiB");
+        errors.require(
+            serde_json::json!(self).to_string().len() <= STANDARD_BYTES_MAX,
+            "spec",
+            "exceeds 32 KiB",
+        );
         let count = |prefix| self.examples.keys().filter(|name| name.starts_with(prefix)).count();
         let (passing, failing, all) = (count("pass"), count("fail"), self.examples.len());
         let message = format!("needs 2 to {EXAMPLES_MAX} files, some named pass* and the others fail*");
-        errors.require(passing > 0 && failing > 0 && passing + failing == all && all <= EXAMPLES_MAX, "spec.examples", message);
+        errors.require(
+            passing > 0 && failing > 0 && passing + failing == all && all <= EXAMPLES_MAX,
+            "spec.examples",
+            message,
+        );
     }
 
     fn validate_change(&self, old: Option<&Self>, errors: &mut FieldErrors) {
         self.validate_content(errors);
         let is_new_rule = old.is_none_or(|old| !old.has_same_rule(self));
-        errors.require(!is_new_rule || old.is_none_or(|old| old.version < self.version), "spec.version", "must increase, because the rule has changed");
+        errors.require(
+            !is_new_rule || old.is_none_or(|old| old.version < self.version),
+            "spec.version",
+            "must increase, because the rule has changed",
+        );
         let message = match (old.filter(|_| !is_new_rule).map(|old| old.enforcement), self.enforcement) {
             (None, Enforcement::Warn | Enforcement::Enforce) => "a new or changed rule starts at audit",
             (Some(Enforcement::Audit), Enforcement::Enforce) => "goes from audit to warn first",
@@ -145,8 +172,12 @@ impl StandardSpec {
     }
 }
 
-const COLUMNS: &[(&str, &str)] =
-    &[("Level", "/spec/level"), ("Scope", "/spec/scope"), ("Enforcement", "/spec/enforcement"), ("Title", "/spec/title/en")];
+const COLUMNS: &[(&str, &str)] = &[
+    ("Level", "/spec/level"),
+    ("Scope", "/spec/scope"),
+    ("Enforcement", "/spec/enforcement"),
+    ("Title", "/spec/title/en"),
+];
 
 impl Kind for StandardSpec {
     type Status = Empty;
@@ -176,7 +207,8 @@ impl Kind for TenantStandardSpec {
     const KIND: &'static str = "TenantStandard";
     const PLURAL: &'static str = "tenantstandards";
     const COLUMNS: &'static [(&'static str, &'static str)] = COLUMNS;
-    const RELATED: &'static [&'static str] = &["tenants", "projects", "environments", Self::PLURAL, StandardSpec::PLURAL];
+    const RELATED: &'static [&'static str] =
+        &["tenants", "projects", "environments", Self::PLURAL, StandardSpec::PLURAL];
     const ACCESS: AccessClass = AccessClass::TenantPolicy;
     const DELETABLE_IF_CORRUPT: bool = true;
 
@@ -184,11 +216,25 @@ impl Kind for TenantStandardSpec {
         Empty {}
     }
 
-    fn validate(new: &Object<Self>, old: Option<&Object<Self>>, others: &ResourceSet, errors: &mut FieldErrors) {
+    fn validate(
+        new: &Object<Self>,
+        old: Option<&Object<Self>>,
+        others: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
         new.spec.0.validate_change(old.map(|old| &old.spec.0), errors);
-        let is_unique = tenancy::parent(new.name()).is_some() && others.document(StandardSpec::KIND, new.name()).is_none();
-        errors.require(is_unique, "metadata.name", "must be SCOPE-NAME, such as emei-naming, and differ from the group's standards");
-        errors.require(others.documents(Self::KIND).count() < PER_TENANT_MAX, "", format!("a tenant has at most {PER_TENANT_MAX} standards"));
+        let is_unique = tenancy::parent(new.name()).is_some()
+            && others.document(StandardSpec::KIND, new.name()).is_none();
+        errors.require(
+            is_unique,
+            "metadata.name",
+            "must be SCOPE-NAME, such as emei-naming, and differ from the group's standards",
+        );
+        errors.require(
+            others.documents(Self::KIND).count() < PER_TENANT_MAX,
+            "",
+            format!("a tenant has at most {PER_TENANT_MAX} standards"),
+        );
     }
 
     fn references(standard: &Object<Self>) -> Vec<Reference> {
@@ -229,8 +275,12 @@ impl Kind for WaiverSpec {
 
     const KIND: &'static str = "Waiver";
     const PLURAL: &'static str = "waivers";
-    const COLUMNS: &'static [(&'static str, &'static str)] =
-        &[("Standard", "/spec/standard"), ("Subjects", "/spec/subjects"), ("Expires", "/spec/expires_at"), ("Approver", "/status/approved_by")];
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Standard", "/spec/standard"),
+        ("Subjects", "/spec/subjects"),
+        ("Expires", "/spec/expires_at"),
+        ("Approver", "/status/approved_by"),
+    ];
     const RELATED: &'static [&'static str] = &[StandardSpec::PLURAL, TenantStandardSpec::PLURAL];
     const ACCESS: AccessClass = AccessClass::Workload;
     const DELETABLE_IF_CORRUPT: bool = true;
@@ -239,10 +289,21 @@ impl Kind for WaiverSpec {
         WaiverStatus::default()
     }
 
-    fn validate(new: &Object<Self>, _: Option<&Object<Self>>, others: &ResourceSet, errors: &mut FieldErrors) {
-        let exists = [StandardSpec::KIND, TenantStandardSpec::KIND].iter().any(|kind| others.document(kind, &new.spec.standard).is_some());
+    fn validate(
+        new: &Object<Self>,
+        _: Option<&Object<Self>>,
+        others: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
+        let exists = [StandardSpec::KIND, TenantStandardSpec::KIND]
+            .iter()
+            .any(|kind| others.document(kind, &new.spec.standard).is_some());
         errors.require(exists, "spec.standard", "does not exist; see `dujiang get standards`");
         errors.length("spec.subjects", new.spec.subjects.len(), 1..=32);
-        errors.require((1..=1_024).contains(&new.spec.reason.trim().len()), "spec.reason", "must have 1 to 1024 bytes");
+        errors.require(
+            (1..=1_024).contains(&new.spec.reason.trim().len()),
+            "spec.reason",
+            "must have 1 to 1024 bytes",
+        );
     }
 }

@@ -19,7 +19,10 @@ mod subject;
 pub use directory::{Files, built_in, read_project, read_standards};
 pub use examples::test_examples;
 pub use files::{SourceOptions, subjects_of_files};
-pub use kinds::{Category, Enforcement, Level, LocalizedText, StandardSpec, TenantStandardSpec, WaiverSpec, WaiverStatus, register};
+pub use kinds::{
+    Category, Enforcement, Level, LocalizedText, StandardSpec, TenantStandardSpec, WaiverSpec, WaiverStatus,
+    register,
+};
 pub use rulebook::{Finding, Report, Rulebook};
 pub use sarif::sarif;
 pub use subject::{RESOURCE_KINDS, Subject};

@@ -35,13 +35,20 @@ impl<'a> Reader<'a> {
         for _ in 0..DEPTH_MAX {
             let Some(reference) = value["$ref"].as_str() else { return Ok(value) };
             let target = reference.strip_prefix('#').and_then(|pointer| self.document.pointer(pointer));
-            value = target.ok_or_else(|| format!("the reference {reference} does not lead into this document"))?;
+            value = target
+                .ok_or_else(|| format!("the reference {reference} does not lead into this document"))?;
         }
         Err("a reference leads to itself".to_owned())
     }
 
     /// Adds the properties of a schema, by dotted path.
-    fn walk(&mut self, schema: &'a Value, path: &str, is_required: bool, fields: &mut BTreeMap<String, Field>) -> Result<(), String> {
+    fn walk(
+        &mut self,
+        schema: &'a Value,
+        path: &str,
+        is_required: bool,
+        fields: &mut BTreeMap<String, Field>,
+    ) -> Result<(), String> {
         let schema = self.resolve(schema)?;
         self.visited += 1;
         if self.visited > NODES_MAX || self.enclosing.len() > DEPTH_MAX {
@@ -53,7 +60,12 @@ impl<'a> Reader<'a> {
         self.enclosing.push(schema);
         for (name, property) in entries(&schema["properties"]) {
             let (path, kind) = (format!("{path}.{name}"), &self.resolve(property)?["type"]);
-            let kind = items(kind).chain([kind]).filter_map(Value::as_str).find(|it| *it != "null").unwrap_or_default().to_owned();
+            let kind = items(kind)
+                .chain([kind])
+                .filter_map(Value::as_str)
+                .find(|it| *it != "null")
+                .unwrap_or_default()
+                .to_owned();
             let is_required = is_required && items(&schema["required"]).any(|it| it == name);
             self.walk(property, &path, is_required, fields)?;
             fields.insert(path, Field { is_required, kind });
@@ -68,8 +80,14 @@ impl<'a> Reader<'a> {
         Ok(())
     }
 
-    fn body(&mut self, body: &'a Value, root: &str, fields: &mut BTreeMap<String, Field>) -> Result<(), String> {
-        entries(&self.resolve(body)?["content"]).try_for_each(|(_, media)| self.walk(&media["schema"], root, true, fields))
+    fn body(
+        &mut self,
+        body: &'a Value,
+        root: &str,
+        fields: &mut BTreeMap<String, Field>,
+    ) -> Result<(), String> {
+        entries(&self.resolve(body)?["content"])
+            .try_for_each(|(_, media)| self.walk(&media["schema"], root, true, fields))
     }
 
     fn operation(&mut self, (url, item): (&str, &'a Value), method: &str) -> Result<Value, String> {
@@ -78,7 +96,10 @@ impl<'a> Reader<'a> {
             let parameter = self.resolve(parameter)?;
             let [place, name] = ["in", "name"].map(|field| parameter[field].as_str().unwrap_or_default());
             let name = if place == "header" { name.to_lowercase() } else { name.to_owned() };
-            let field = Field { is_required: parameter["required"] == true, kind: parameter["schema"]["type"].as_str().unwrap_or_default().to_owned() };
+            let field = Field {
+                is_required: parameter["required"] == true,
+                kind: parameter["schema"]["type"].as_str().unwrap_or_default().to_owned(),
+            };
             request.extend((place != "path").then(|| (format!("{place}.{name}"), field)));
         }
         self.body(&operation["requestBody"], "body", &mut request)?;
@@ -87,11 +108,14 @@ impl<'a> Reader<'a> {
             if status.starts_with('2') {
                 self.body(body, "body", &mut response)?;
             } else if !status.starts_with(['1', '3']) {
-                error_media_types.extend(entries(&self.resolve(body)?["content"]).map(|(media_type, _)| media_type));
+                error_media_types
+                    .extend(entries(&self.resolve(body)?["content"]).map(|(media_type, _)| media_type));
             }
         }
         let security = operation.get("security").unwrap_or(&self.document["security"]);
-        let types = |fields: &BTreeMap<String, Field>| -> Value { fields.iter().map(|(path, it)| (path.clone(), it.kind.clone())).collect() };
+        let types = |fields: &BTreeMap<String, Field>| -> Value {
+            fields.iter().map(|(path, it)| (path.clone(), it.kind.clone())).collect()
+        };
         Ok(json!({
             "name": format!("{} {url}", method.to_uppercase()), "method": method, "url": url, "path": format!("paths.{url}.{method}"),
             "is_secured": items(security).next().is_some() && items(security).all(|it| entries(it).next().is_some()),
@@ -107,12 +131,15 @@ fn operations(document: &Value) -> Result<BTreeMap<String, Value>, String> {
     if !document["openapi"].as_str().is_some_and(|version| version.starts_with("3.")) {
         return Err("it is not an OpenAPI 3 document".to_owned());
     }
-    let (mut reader, mut operations) = (Reader { document, visited: 0, enclosing: Vec::new() }, BTreeMap::new());
+    let (mut reader, mut operations) =
+        (Reader { document, visited: 0, enclosing: Vec::new() }, BTreeMap::new());
     for (url, item) in entries(&document["paths"]) {
-        let pattern: Vec<&str> = url.split('/').map(|part| if part.starts_with('{') { "{}" } else { part }).collect();
+        let pattern: Vec<&str> =
+            url.split('/').map(|part| if part.starts_with('{') { "{}" } else { part }).collect();
         let item = reader.resolve(item)?;
         for method in METHODS.iter().filter(|method| item[**method].is_object()) {
-            operations.insert(format!("{method} {}", pattern.join("/")), reader.operation((url, item), method)?);
+            operations
+                .insert(format!("{method} {}", pattern.join("/")), reader.operation((url, item), method)?);
         }
     }
     Ok(operations)

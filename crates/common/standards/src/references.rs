@@ -45,7 +45,9 @@ pub(crate) fn required_fields(rule: &str) -> Result<BTreeSet<FieldPath>, String>
     let root = || BTreeMap::from([("input", FieldPath::new())]);
     let mut variables = root();
     for (index, token) in tokens.iter().enumerate() {
-        if FORBIDDEN.contains(token) || token.starts_with(|it: char| it.is_ascii_digit()) && token.contains('.') {
+        if FORBIDDEN.contains(token)
+            || token.starts_with(|it: char| it.is_ascii_digit()) && token.contains('.')
+        {
             return Err(format!("`{token}` is not allowed in a rule; amounts are integers of minor units"));
         }
         depth = (depth + usize::from(*token == "{")).saturating_sub(usize::from(*token == "}"));
@@ -55,7 +57,8 @@ pub(crate) fn required_fields(rule: &str) -> Result<BTreeSet<FieldPath>, String>
         let mut steps = token.split('.');
         let Some(base) = steps.next().and_then(|name| variables.get(name)) else { continue };
         let path: FieldPath = base.iter().cloned().chain(steps.map(str::to_owned)).collect();
-        let is_whole = tokens.get(index + 1).is_none_or(|next| !matches!(*next, "[" | "=" | "!" | "<" | ">" | "in"));
+        let is_whole =
+            tokens.get(index + 1).is_none_or(|next| !matches!(*next, "[" | "=" | "!" | "<" | ">" | "in"));
         match tokens[..index] {
             [.., "not"] => continue,
             [.., "some" | "every", name, "in"] | [.., "some" | "every", _, ",", name, "in"] if is_whole => {
@@ -73,8 +76,12 @@ pub(crate) fn required_fields(rule: &str) -> Result<BTreeSet<FieldPath>, String>
 pub(crate) fn exists(value: &Value, path: &[String]) -> bool {
     match (path.split_first(), value) {
         (None, _) => !value.is_null(),
-        (Some((step, rest)), Value::Array(items)) if step == EACH => items.iter().all(|item| exists(item, rest)),
-        (Some((step, rest)), Value::Object(fields)) if step == EACH => fields.values().all(|item| exists(item, rest)),
+        (Some((step, rest)), Value::Array(items)) if step == EACH => {
+            items.iter().all(|item| exists(item, rest))
+        }
+        (Some((step, rest)), Value::Object(fields)) if step == EACH => {
+            fields.values().all(|item| exists(item, rest))
+        }
         (Some((step, rest)), _) => exists(&value[step], rest),
     }
 }

@@ -40,7 +40,10 @@ pub(crate) struct Rule {
 /// regorus reports errors as source excerpts on several lines.
 fn one_line(error: impl std::fmt::Display) -> String {
     let text = format!("{error:#}");
-    let lines = text.lines().map(str::trim).filter(|line| !line.is_empty() && !line.split(' ').take(2).any(|word| word == "|"));
+    let lines = text
+        .lines()
+        .map(str::trim)
+        .filter(|line| !line.is_empty() && !line.split(' ').take(2).any(|word| word == "|"));
     lines.map(|line| line.trim_start_matches("--> ")).collect::<Vec<_>>().join(" ")
 }
 
@@ -53,7 +56,10 @@ impl Rule {
         engine.set_strict_builtin_errors(true);
         let package = engine.add_policy("rule.rego".to_owned(), text.to_owned()).map_err(one_line)?;
         if package != PACKAGE {
-            return Err(format!("the package must be `standard`, not `{}`", package.trim_start_matches("data.")));
+            return Err(format!(
+                "the package must be `standard`, not `{}`",
+                package.trim_start_matches("data.")
+            ));
         }
         let (rule, mut cache) = (Arc::new(Self { engine: Mutex::new(engine), required }), lock(&CACHE));
         if cache.len() >= CACHED_MAX {
@@ -64,7 +70,12 @@ impl Rule {
     }
 
     /// `converted` is `input` as a Rego value.
-    pub(crate) fn evaluate(&self, input: &Value, converted: &regorus::Value, limit: Duration) -> Result<Vec<Violation>, String> {
+    pub(crate) fn evaluate(
+        &self,
+        input: &Value,
+        converted: &regorus::Value,
+        limit: Duration,
+    ) -> Result<Vec<Violation>, String> {
         if let Some(path) = self.required.iter().find(|path| !exists(input, path)) {
             return Err(format!("the input lacks {}, which the rule examines", path.join(".")));
         }
@@ -73,6 +84,8 @@ impl Rule {
         engine.set_input(converted.clone());
         let result = engine.eval_rule(VIOLATIONS.to_owned()).map_err(one_line)?;
         let violations = serde_json::to_value(result).and_then(serde_json::from_value);
-        violations.map_err(|error| format!("`violations` must be a set of objects with a message, and a path or a line: {error}"))
+        violations.map_err(|error| {
+            format!("`violations` must be a set of objects with a message, and a path or a line: {error}")
+        })
     }
 }

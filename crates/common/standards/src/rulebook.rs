@@ -87,7 +87,8 @@ impl Finding {
 
     /// Whether both describe the same problem, wherever it is in the file.
     pub fn is_same(&self, other: &Self) -> bool {
-        (&self.standard, &self.file, &self.path, &self.message) == (&other.standard, &other.file, &other.path, &other.message)
+        (&self.standard, &self.file, &self.path, &self.message)
+            == (&other.standard, &other.file, &other.path, &other.message)
     }
 }
 
@@ -127,11 +128,15 @@ impl Rulebook {
             ..Report::default()
         };
         if self.standards.is_empty() && !self.is_partial {
-            return failed("no standard is published, so nothing can be checked; run `dujiang standards publish`");
+            return failed(
+                "no standard is published, so nothing can be checked; run `dujiang standards publish`",
+            );
         }
         let check_all = || {
             let mut report = Report::default();
-            subjects.iter().for_each(|subject| self.check_subject(subject, now, &mut report));
+            for subject in subjects {
+                self.check_subject(subject, now, &mut report);
+            }
             report
         };
         isolated(check_all).unwrap_or_else(|| failed("the evaluator failed"))
@@ -153,29 +158,51 @@ impl Rulebook {
             Err((line, cause)) => return report.findings.push(input_error(subject, *line, cause)),
         };
         (input["name"], input["zone"]) = (json!(subject.name), json!(subject.zone));
-        let is_owner = |name: &str| tenancy::parent(name).is_some_and(|scope| tenancy::is_within(&subject.owner_scope, scope));
-        let own = self.tenant_standards.iter().filter(|(name, _)| is_owner(name)).map(|it| (it, TENANT_TIME_MAX));
+        let is_owner = |name: &str| {
+            tenancy::parent(name).is_some_and(|scope| tenancy::is_within(&subject.owner_scope, scope))
+        };
+        let own =
+            self.tenant_standards.iter().filter(|(name, _)| is_owner(name)).map(|it| (it, TENANT_TIME_MAX));
         let all = self.standards.iter().map(|it| (it, GROUP_TIME_MAX)).chain(own);
-        let (converted, locate) = (serde_json::from_value(input.clone()).unwrap_or(regorus::Value::Undefined), subject.locator());
-        for ((id, spec), limit) in all.filter(|((_, it), _)| it.scope == subject.kind && (it.zones.is_empty() || it.zones.contains(&subject.zone))) {
+        let (converted, locate) =
+            (serde_json::from_value(input.clone()).unwrap_or(regorus::Value::Undefined), subject.locator());
+        for ((id, spec), limit) in all.filter(|((_, it), _)| {
+            it.scope == subject.kind && (it.zones.is_empty() || it.zones.contains(&subject.zone))
+        }) {
             let result = Rule::compile(&spec.rule).and_then(|rule| rule.evaluate(&input, &converted, limit));
-            let covers = |it: &WaiverSpec| it.standard == *id && now < it.expires_at && it.subjects.contains(&subject.name);
-            let (waiver, is_error) = (self.waivers.iter().find(|(_, it)| covers(it)).map(|(name, _)| name.clone()), result.is_err());
-            let violations = result.unwrap_or_else(|cause| vec![Violation { message: format!("the rule cannot be evaluated: {cause}"), ..Violation::default() }]);
+            let covers = |it: &WaiverSpec| {
+                it.standard == *id && now < it.expires_at && it.subjects.contains(&subject.name)
+            };
+            let (waiver, is_error) = (
+                self.waivers.iter().find(|(_, it)| covers(it)).map(|(name, _)| name.clone()),
+                result.is_err(),
+            );
+            let violations = result.unwrap_or_else(|cause| {
+                vec![Violation {
+                    message: format!("the rule cannot be evaluated: {cause}"),
+                    ..Violation::default()
+                }]
+            });
             report.checks += 1;
             if spec.enforcement > Enforcement::Audit {
-                report.marks.push((subject.team.clone(), spec.category, violations.is_empty() || waiver.is_some()));
+                report.marks.push((
+                    subject.team.clone(),
+                    spec.category,
+                    violations.is_empty() || waiver.is_some(),
+                ));
             }
-            report.findings.extend(violations.into_iter().take(VIOLATIONS_MAX).map(|Violation { message, path, line }| Finding {
-                standard: id.clone(),
-                level: spec.level,
-                enforcement: spec.enforcement,
-                remedy: spec.remedy.clone(),
-                is_error,
-                waiver: waiver.clone(),
-                path: path.chars().take(MESSAGE_CHARS_MAX).collect(),
-                ..input_error(subject, line.or_else(|| locate(&path)), &message)
-            }));
+            report.findings.extend(violations.into_iter().take(VIOLATIONS_MAX).map(
+                |Violation { message, path, line }| Finding {
+                    standard: id.clone(),
+                    level: spec.level,
+                    enforcement: spec.enforcement,
+                    remedy: spec.remedy.clone(),
+                    is_error,
+                    waiver: waiver.clone(),
+                    path: path.chars().take(MESSAGE_CHARS_MAX).collect(),
+                    ..input_error(subject, line.or_else(|| locate(&path)), &message)
+                },
+            ));
         }
     }
 }
@@ -192,7 +219,10 @@ fn input_error(subject: &Subject, line: Option<usize>, message: &str) -> Finding
         line,
         path: String::new(),
         message: message.chars().take(MESSAGE_CHARS_MAX).collect(),
-        remedy: LocalizedText { en: "Correct the input, so that it can be checked.".to_owned(), zh: "修正输入，使其可以被检查。".to_owned() },
+        remedy: LocalizedText {
+            en: "Correct the input, so that it can be checked.".to_owned(),
+            zh: "修正输入，使其可以被检查。".to_owned(),
+        },
         is_error: true,
         waiver: None,
     }

@@ -26,8 +26,14 @@ fn clauses(node: &SyntaxNode) -> BTreeSet<String> {
 
 /// A name or a type in lower case, without quotes, comments or the default schemas.
 fn text(node: &SyntaxNode) -> String {
-    let words: Vec<String> = tokens(node).map(|token| token.text().trim_matches('"').to_lowercase()).collect();
-    words.join(" ").replace(" . ", ".").trim_start_matches("public.").trim_start_matches("pg_catalog.").to_owned()
+    let words: Vec<String> =
+        tokens(node).map(|token| token.text().trim_matches('"').to_lowercase()).collect();
+    words
+        .join(" ")
+        .replace(" . ", ".")
+        .trim_start_matches("public.")
+        .trim_start_matches("pg_catalog.")
+        .to_owned()
 }
 
 fn child(node: &SyntaxNode, is_wanted: impl Fn(&str) -> bool) -> Option<SyntaxNode> {
@@ -36,16 +42,24 @@ fn child(node: &SyntaxNode, is_wanted: impl Fn(&str) -> bool) -> Option<SyntaxNo
 
 /// The first object that a statement names, apart from an index or a trigger that it creates.
 fn target(statement: &SyntaxNode) -> Option<String> {
-    let holder = child(statement, |kind| matches!(kind, "path" | "relation_name" | "table_list" | "on_table"))?;
+    let holder =
+        child(statement, |kind| matches!(kind, "path" | "relation_name" | "table_list" | "on_table"))?;
     holder.descendants().find(|it| it.kind() == SyntaxKind::PATH).map(|path| text(&path))
 }
 
 fn columns(statement: &SyntaxNode, line: impl Fn(&SyntaxNode) -> usize) -> Vec<Value> {
     let column = |node: SyntaxNode| {
-        let (name, kind) = (child(&node, |kind| kind == "name")?, child(&node, |kind| kind.ends_with("_type"))?);
-        Some(json!({"line": line(&node), "name": text(&name), "type": text(&kind), "clauses": clauses(&node)}))
+        let (name, kind) =
+            (child(&node, |kind| kind == "name")?, child(&node, |kind| kind.ends_with("_type"))?);
+        Some(
+            json!({"line": line(&node), "name": text(&name), "type": text(&kind), "clauses": clauses(&node)}),
+        )
     };
-    statement.descendants().filter(|it| matches!(it.kind(), SyntaxKind::COLUMN | SyntaxKind::ADD_COLUMN)).filter_map(column).collect()
+    statement
+        .descendants()
+        .filter(|it| matches!(it.kind(), SyntaxKind::COLUMN | SyntaxKind::ADD_COLUMN))
+        .filter_map(column)
+        .collect()
 }
 
 fn is_positive(setting: &SyntaxNode) -> bool {
@@ -63,27 +77,42 @@ pub(crate) fn statements(migration: &Migration) -> Result<Vec<Value>, InputError
 fn parse(migration: &Migration) -> Result<Vec<Value>, InputError> {
     let (sql, parsed) = (&migration.sql, SourceFile::parse(&migration.sql));
     if let Some(error) = parsed.errors().first() {
-        return Err((Some(line_at(sql, error.range().start().into())), format!("invalid SQL: {}", error.message())));
+        return Err((
+            Some(line_at(sql, error.range().start().into())),
+            format!("invalid SQL: {}", error.message()),
+        ));
     }
     let line_starts: Vec<usize> = sql.match_indices('\n').map(|(index, _)| index).collect();
     let line = |node: &SyntaxNode| {
         let offset = tokens(node).next().map_or(0, |token| usize::from(token.text_range().start()));
         line_starts.partition_point(|start| *start < offset) + 1
     };
-    let (mut in_transaction, mut has_lock_timeout, mut new_tables) = (migration.is_transactional(), false, BTreeSet::new());
+    let (mut in_transaction, mut has_lock_timeout, mut new_tables) =
+        (migration.is_transactional(), false, BTreeSet::new());
     let mut statements = Vec::new();
     for node in parsed.syntax_node().children() {
-        let (kind, table, clauses) = (kind_name(node.kind()), target(&node).unwrap_or_default(), clauses(&node));
-        let keywords: BTreeSet<String> = tokens(&node).filter_map(|it| kind_name(it.kind()).strip_suffix("_kw").map(str::to_owned)).collect();
+        let (kind, table, clauses) =
+            (kind_name(node.kind()), target(&node).unwrap_or_default(), clauses(&node));
+        let keywords: BTreeSet<String> = tokens(&node)
+            .filter_map(|it| kind_name(it.kind()).strip_suffix("_kw").map(str::to_owned))
+            .collect();
         statements.push(json!({"line": line(&node), "kind": kind, "table": table, "is_new_table": new_tables.contains(&table),
             "in_transaction": in_transaction, "has_lock_timeout": has_lock_timeout, "clauses": clauses, "keywords": keywords,
             "columns": columns(&node, line)}));
         match kind.as_str() {
-            "create_table" | "create_table_as" if in_transaction && !clauses.contains("if_not_exists") => drop(new_tables.insert(table)),
-            "set" if table == "lock_timeout" => has_lock_timeout = is_positive(&node) && (in_transaction || !keywords.contains("local")),
-            "reset" if keywords.contains("all") || text(&node).contains("lock_timeout") => has_lock_timeout = false,
+            "create_table" | "create_table_as" if in_transaction && !clauses.contains("if_not_exists") => {
+                new_tables.insert(table);
+            }
+            "set" if table == "lock_timeout" => {
+                has_lock_timeout = is_positive(&node) && (in_transaction || !keywords.contains("local"));
+            }
+            "reset" if keywords.contains("all") || text(&node).contains("lock_timeout") => {
+                has_lock_timeout = false;
+            }
             "begin" => in_transaction = true,
-            "commit" | "rollback" => (in_transaction, has_lock_timeout, new_tables) = (false, false, BTreeSet::new()),
+            "commit" | "rollback" => {
+                (in_transaction, has_lock_timeout, new_tables) = (false, false, BTreeSet::new());
+            }
             _ => {}
         }
     }

@@ -65,7 +65,16 @@ pub(crate) struct Source {
 impl Subject {
     pub(crate) fn new(kind: &str, name: &str, facts: Result<Value, InputError>) -> Self {
         let (kind, name, zone) = (kind.to_owned(), name.to_owned(), "internal".to_owned());
-        Self { kind, name, zone, owner_scope: String::new(), team: String::new(), file: None, source: None, facts }
+        Self {
+            kind,
+            name,
+            zone,
+            owner_scope: String::new(),
+            team: String::new(),
+            file: None,
+            source: None,
+            facts,
+        }
     }
 
     /// A subject that cannot be read, which every check reports.
@@ -74,7 +83,8 @@ impl Subject {
     }
 
     pub(crate) fn migration(name: &str, migration: &Migration) -> Self {
-        let facts = sql::statements(migration).map(|all| json!({"is_contract": migration.is_contract(), "statements": all}));
+        let facts = sql::statements(migration)
+            .map(|all| json!({"is_contract": migration.is_contract(), "statements": all}));
         Self::new("Migration", name, facts)
     }
 
@@ -91,8 +101,12 @@ impl Subject {
         }
         let mut subjects = vec![Self::new(&document.kind, name, Ok(facts))];
         if document.kind == MigrationSetSpec::KIND {
-            let migrations = document.typed::<MigrationSetSpec>().into_iter().flat_map(|set| set.spec.migrations);
-            let parse = |it: Migration| Self { file: Some(format!("migration {}", it.version)), ..Self::migration(name, &it) };
+            let migrations =
+                document.typed::<MigrationSetSpec>().into_iter().flat_map(|set| set.spec.migrations);
+            let parse = |it: Migration| Self {
+                file: Some(format!("migration {}", it.version)),
+                ..Self::migration(name, &it)
+            };
             subjects.extend(migrations.map(parse));
         } else if let Some(openapi) = spec.get("openapi") {
             subjects.push(Self::openapi(name, openapi, old.and_then(|old| old.spec.get("openapi"))));
@@ -106,7 +120,10 @@ impl Subject {
         move |path| {
             let Source { text, document, prefix, is_flat } = self.source.as_ref()?;
             let path = path.strip_prefix("spec").filter(|_| *is_flat).unwrap_or(path).trim_start_matches('.');
-            let range = positions.get_or_init(|| Positions::of_documents(text)).get(*document)?.range(format!("{prefix}.{path}").trim_matches('.'));
+            let range = positions
+                .get_or_init(|| Positions::of_documents(text))
+                .get(*document)?
+                .range(format!("{prefix}.{path}").trim_matches('.'));
             Some(line_at(text, range.start))
         }
     }

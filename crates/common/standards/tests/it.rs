@@ -2,7 +2,10 @@
 
 use std::path::Path;
 
-use dujiang_standards::{Files, Finding, Rulebook, SourceOptions, WaiverSpec, built_in, read_project, subjects_of_files, test_examples};
+use dujiang_standards::{
+    Files, Finding, Rulebook, SourceOptions, WaiverSpec, built_in, read_project, subjects_of_files,
+    test_examples,
+};
 use jiff::Timestamp;
 use proptest::prelude::*;
 
@@ -14,7 +17,12 @@ fn shipped() -> Rulebook {
 
 fn check_at(rulebook: &Rulebook, path: &str, text: &str, second: i64) -> Vec<Finding> {
     let files = Files::from([(path.to_owned(), text.to_owned())]);
-    rulebook.check_project(&subjects_of_files(&files, &SourceOptions::default()), Timestamp::from_second(second).unwrap_or_default()).findings
+    rulebook
+        .check_project(
+            &subjects_of_files(&files, &SourceOptions::default()),
+            Timestamp::from_second(second).unwrap_or_default(),
+        )
+        .findings
 }
 
 fn check(rulebook: &Rulebook, path: &str, text: &str) -> Vec<String> {
@@ -45,9 +53,13 @@ fn shipped_standards_pass_their_examples() {
 #[test]
 fn templates_examples_and_applications_comply() {
     for dir in ["crates/tools/cli/templates", "examples", "apps"] {
-        let mut files = read_project(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").join(dir)).unwrap();
-        files.values_mut().for_each(|text| *text = text.replace("APPLICATION_NAME", "hello"));
-        let report = shipped().check_project(&subjects_of_files(&files, &SourceOptions::default()), Timestamp::UNIX_EPOCH);
+        let mut files =
+            read_project(&Path::new(env!("CARGO_MANIFEST_DIR")).join("../../..").join(dir)).unwrap();
+        for text in files.values_mut() {
+            *text = text.replace("APPLICATION_NAME", "hello");
+        }
+        let report = shipped()
+            .check_project(&subjects_of_files(&files, &SourceOptions::default()), Timestamp::UNIX_EPOCH);
         assert_eq!(report.findings.iter().map(ToString::to_string).collect::<Vec<_>>(), [""; 0], "{dir}");
     }
 }
@@ -64,7 +76,10 @@ fn findings_have_file_and_line() {
 fn missing_field_or_broken_rule_is_never_a_pass() {
     for (module, cause) in [
         (rule("input.spec.cache.memory_mib > 1024"), "lacks spec.cache.memory_mib"),
-        (rule("some route in input.spec.routes\nroute.limits.timeout_s > 9"), "lacks spec.routes.*.limits.timeout_s"),
+        (
+            rule("some route in input.spec.routes\nroute.limits.timeout_s > 9"),
+            "lacks spec.routes.*.limits.timeout_s",
+        ),
         (rule("count(input.spec.port) > 0"), "count"),
         (rule("1 / input.spec.port > 0"), "divide by zero"),
         (rule("input.spec.port > 0.1"), "not allowed"),
@@ -75,7 +90,10 @@ fn missing_field_or_broken_rule_is_never_a_pass() {
         (rule("true true +"), "rule.rego:"),
     ] {
         let findings = check_at(&custom("Application", &module), "dujiang.yaml", PROJECT, 0);
-        assert!(matches!(&findings[..], [it] if it.is_error && it.standard == "custom" && it.message.contains(cause)), "{module}: {findings:?}");
+        assert!(
+            matches!(&findings[..], [it] if it.is_error && it.standard == "custom" && it.message.contains(cause)),
+            "{module}: {findings:?}"
+        );
     }
 }
 
@@ -91,7 +109,10 @@ fn no_rule_no_subject_or_unparsable_file_is_an_error() {
         (shipped(), "unit.yaml", "kind: Unit\nmetadata: {name: a}\nspec: {}", "missing field"),
     ] {
         let findings = check_at(&rulebook, path, text, 0);
-        assert!(matches!(&findings[..], [it] if it.is_error && it.is_violation() && it.to_string().contains(cause)), "{findings:?}");
+        assert!(
+            matches!(&findings[..], [it] if it.is_error && it.is_violation() && it.to_string().contains(cause)),
+            "{findings:?}"
+        );
     }
 }
 
@@ -99,7 +120,12 @@ fn no_rule_no_subject_or_unparsable_file_is_an_error() {
 fn waiver_covers_one_subject_until_it_expires() {
     let mut rulebook = custom("Application", &rule("true"));
     let expires_at = Timestamp::from_second(100).unwrap();
-    let waiver = WaiverSpec { standard: "custom".to_owned(), subjects: vec!["shop".to_owned()], reason: String::new(), expires_at };
+    let waiver = WaiverSpec {
+        standard: "custom".to_owned(),
+        subjects: vec!["shop".to_owned()],
+        reason: String::new(),
+        expires_at,
+    };
     rulebook.waivers.insert("waiver".to_owned(), waiver);
     for (name, second, is_violation) in [("shop", 99, false), ("shop", 100, true), ("shop-2", 99, true)] {
         let findings = check_at(&rulebook, "dujiang.yaml", &PROJECT.replace("shop", name), second);
@@ -112,7 +138,10 @@ fn amounts_are_exact_at_a_limit() {
     // 2^53 + 1 minor units, which a double cannot represent.
     let rulebook = custom("Tenant", &rule("input.budget_minor + 1 > 9007199254740993"));
     let tenant = |budget| format!("kind: Tenant\nmetadata: {{name: a}}\nspec: {{budget: '{budget}'}}");
-    assert_eq!(["90071992547409.92", "90071992547409.93"].map(|it| check(&rulebook, "a.yaml", &tenant(it)).len()), [0, 1]);
+    assert_eq!(
+        ["90071992547409.92", "90071992547409.93"].map(|it| check(&rulebook, "a.yaml", &tenant(it)).len()),
+        [0, 1]
+    );
 }
 
 #[test]

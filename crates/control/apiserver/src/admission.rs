@@ -70,7 +70,20 @@ impl<'a> AdmissionRequest<'a> {
 
     fn empty(caller: &'a Caller, kind: &'a DynKind, name: &'a str) -> Self {
         let (old, new, txn) = (None, None, Txn::new());
-        Self { caller, kind, name, old, new, txn, needs_approval: None, approved: false, approver: None, by_controller: false, warnings: Vec::new(), input: None }
+        Self {
+            caller,
+            kind,
+            name,
+            old,
+            new,
+            txn,
+            needs_approval: None,
+            approved: false,
+            approver: None,
+            by_controller: false,
+            warnings: Vec::new(),
+            input: None,
+        }
     }
 
     /// Identifies the version of the stored spec, which unlike the revision ignores status updates.

@@ -59,12 +59,18 @@ fn application_route(cache: &ResourceCache, application: &Application) -> Applic
     let hosts = cache.hosts.iter().filter(|(_, host)| spec.data_centers.contains(&host.spec.dc));
     let apis = cache.apis.values().filter(|api| api.spec.application.as_str() == name);
     let canary_instances = hosts.clone().filter_map(|(name, host)| {
-        Some((name.clone(), instance_addresses(application, application.status.canary_in(&host.spec.dc)?, host)))
+        Some((
+            name.clone(),
+            instance_addresses(application, application.status.canary_in(&host.spec.dc)?, host),
+        ))
     });
     let canary = application.status.canary.as_ref();
     ApplicationRoute {
         routes: spec.routes.clone(),
-        canary: canary.map(|canary| CanaryRoute { traffic: canary.traffic.clone(), instances: canary_instances.collect() }),
+        canary: canary.map(|canary| CanaryRoute {
+            traffic: canary.traffic.clone(),
+            instances: canary_instances.collect(),
+        }),
         instances: hosts.map(|(name, host)| (name.clone(), serving_addresses(application, host))).collect(),
         hostnames: spec.hostnames.iter().filter(|name| *name != ANY_HOST).cloned().collect(),
         api_hostnames: apis.filter_map(|api| api.spec.hostname.clone()).collect(),

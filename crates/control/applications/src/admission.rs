@@ -95,7 +95,9 @@ pub fn check_privileges(
     has_own_user: bool,
 ) -> ApiResult<()> {
     let keeps_routes = |old: &ApplicationSpec| old.shares_default_host() && old.routes == new.routes;
-    let change = if (new.sdk || new.image.is_none() && !has_own_user) && old.is_none_or(|old| old.template() != new.template()) {
+    let change = if (new.sdk || new.image.is_none() && !has_own_user)
+        && old.is_none_or(|old| old.template() != new.template())
+    {
         "a program that runs as the platform's user"
     } else if new.shares_default_host() && !old.is_some_and(keeps_routes) {
         "routes that are not bound to a hostname"

@@ -52,14 +52,20 @@ pub(crate) fn advance(
         status.data_centers.entry(dc.clone()).or_insert(initial);
     }
     let previous = status.conditions.pop().filter(|_| status.observed_generation == generation);
-    let candidate = status.canary.as_ref().map(|canary| canary.revision).filter(|candidate| *candidate != revision);
-    let rollout = Rollout { application, revision: candidate.unwrap_or(revision), previous: previous.as_ref(), now };
-    let mut reporting = status.data_centers.iter_mut().filter_map(|(dc, state)| Some((dc, state, hosts.get(dc)?)));
+    let candidate =
+        status.canary.as_ref().map(|canary| canary.revision).filter(|candidate| *candidate != revision);
+    let rollout =
+        Rollout { application, revision: candidate.unwrap_or(revision), previous: previous.as_ref(), now };
+    let mut reporting =
+        status.data_centers.iter_mut().filter_map(|(dc, state)| Some((dc, state, hosts.get(dc)?)));
     let progress = if let Some(canary) = status.canary.as_mut().filter(|_| candidate.is_some()) {
-        let pending: Vec<_> = reporting.filter_map(|(dc, state, hosts)| rollout.start_canary(dc, state, hosts)).collect();
+        let pending: Vec<_> =
+            reporting.filter_map(|(dc, state, hosts)| rollout.start_canary(dc, state, hosts)).collect();
         canary.is_ready = pending.is_empty() && !hosts.is_empty();
         let pending = pending.into_iter().min_by_key(|(state, _)| *state != ConditionStatus::False);
-        pending.or_else(|| Some((ConditionStatus::Unknown, format!("revision {} runs as a canary", canary.revision))))
+        pending.or_else(|| {
+            Some((ConditionStatus::Unknown, format!("revision {} runs as a canary", canary.revision)))
+        })
     } else {
         reporting.find_map(|(dc, state, hosts)| rollout.step(dc, state, hosts))
     };
@@ -71,7 +77,9 @@ pub(crate) fn advance(
     status.conditions = vec![Condition { kind: UPDATED.to_owned(), status: state, reason, since }];
     status.observed_generation = generation;
     let sets = || status.data_centers.values().flat_map(|it| it.idle.into_iter().chain([it.serving]));
-    status.revisions.retain(|it| it.number == revision || Some(it.number) == candidate || sets().any(|set| set.revision == it.number));
+    status.revisions.retain(|it| {
+        it.number == revision || Some(it.number) == candidate || sets().any(|set| set.revision == it.number)
+    });
     status
 }
 
@@ -125,7 +133,12 @@ impl Rollout<'_> {
     }
 
     /// Like [`Self::step`], but it leaves the serving set alone.
-    fn start_canary(&self, dc: &DcId, state: &mut DataCenterInstances, hosts: &[HostState]) -> Option<(ConditionStatus, String)> {
+    fn start_canary(
+        &self,
+        dc: &DcId,
+        state: &mut DataCenterInstances,
+        hosts: &[HostState],
+    ) -> Option<(ConditionStatus, String)> {
         match state.idle {
             _ if state.serving.revision == self.revision => self.not_ready(dc, state.serving, hosts),
             Some(set) if set.revision == self.revision => self.not_ready(dc, set, hosts),
@@ -208,7 +221,11 @@ mod tests {
             metadata.generation += 1;
             let template = ApplicationSpec { command: command.to_owned(), ..spec.clone() }.template();
             status.revisions.push(InstanceRevision { number: metadata.generation, template });
-            status.canary = Some(Canary { revision: metadata.generation, is_ready: false, traffic: CanaryTraffic::default() });
+            status.canary = Some(Canary {
+                revision: metadata.generation,
+                is_ready: false,
+                traffic: CanaryTraffic::default(),
+            });
             self.had_canary = true;
         }
 
@@ -309,10 +326,14 @@ mod tests {
         platform.start_canary("v2");
         assert_eq!(platform.run().0, ["v1", "v1"]);
         assert!(platform.canary_is_ready() && !is_complete(&platform.application));
-        let canaries: Vec<_> = platform.application.status.data_centers.values().map(|it| it.idle.unwrap()).collect();
+        let canaries: Vec<_> =
+            platform.application.status.data_centers.values().map(|it| it.idle.unwrap()).collect();
         platform.deploy("v2");
         assert_eq!(platform.run().0, ["v2", "v2"]);
-        assert!(platform.application.status.data_centers.values().map(|it| it.serving).eq(canaries), "no instance restarts");
+        assert!(
+            platform.application.status.data_centers.values().map(|it| it.serving).eq(canaries),
+            "no instance restarts"
+        );
     }
 
     #[test]

@@ -40,7 +40,9 @@ impl AdmissionStep for CloudAdmission {
                 inventory(app).await?
             }
             PoolSpec::PLURAL | ImageSpec::PLURAL | PriceListSpec::PLURAL => inventory(app).await?,
-            plural if request.kind.access.is_tenant_owned() && KINDS.get(plural).is_some() => inventory(app).await?,
+            plural if request.kind.access.is_tenant_owned() && KINDS.get(plural).is_some() => {
+                inventory(app).await?
+            }
             _ => return Ok(()),
         };
         let needs_approval = match (request.new.take(), &request.old) {

@@ -7,7 +7,10 @@ use dujiang_api::{Code, Document, Kind as _, tenancy};
 use dujiang_apiserver::App;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_iaas::kinds::EnvironmentSpec;
-use dujiang_standards::{Finding, RESOURCE_KINDS, Report, Rulebook, StandardSpec, Subject, TenantStandardSpec, WaiverSpec, built_in};
+use dujiang_standards::{
+    Finding, RESOURCE_KINDS, Report, Rulebook, StandardSpec, Subject, TenantStandardSpec, WaiverSpec,
+    built_in,
+};
 use futures_util::future::BoxFuture;
 use jiff::Timestamp;
 use tokio::task::spawn_blocking;
@@ -23,17 +26,39 @@ pub type RunningSubjects = fn(App) -> BoxFuture<'static, ApiResult<Vec<Subject>>
 
 /// The standards and waivers in the store, without their examples. Until the built-in ones are stored, they apply as shipped.
 pub async fn rulebook(app: &App) -> ApiResult<Rulebook> {
-    let mut standards: BTreeMap<_, _> = app.resources.list::<StandardSpec>().await?.into_iter().map(|it| (it.metadata.name, it.spec)).collect();
+    let mut standards: BTreeMap<_, _> = app
+        .resources
+        .list::<StandardSpec>()
+        .await?
+        .into_iter()
+        .map(|it| (it.metadata.name, it.spec))
+        .collect();
     if standards.is_empty() && app.store().get(SEEDED_KEY).await?.is_none() {
         standards = built_in();
     }
     let mut rulebook = Rulebook {
         standards,
         is_partial: false,
-        tenant_standards: app.resources.list::<TenantStandardSpec>().await?.into_iter().map(|it| (it.metadata.name, it.spec.0)).collect(),
-        waivers: app.resources.list::<WaiverSpec>().await?.into_iter().map(|it| (it.metadata.name, it.spec)).collect(),
+        tenant_standards: app
+            .resources
+            .list::<TenantStandardSpec>()
+            .await?
+            .into_iter()
+            .map(|it| (it.metadata.name, it.spec.0))
+            .collect(),
+        waivers: app
+            .resources
+            .list::<WaiverSpec>()
+            .await?
+            .into_iter()
+            .map(|it| (it.metadata.name, it.spec))
+            .collect(),
     };
-    rulebook.standards.values_mut().chain(rulebook.tenant_standards.values_mut()).for_each(|standard| standard.examples.clear());
+    rulebook
+        .standards
+        .values_mut()
+        .chain(rulebook.tenant_standards.values_mut())
+        .for_each(|standard| standard.examples.clear());
     Ok(rulebook)
 }
 
@@ -44,7 +69,8 @@ pub async fn evaluate(rulebook: Rulebook, subjects: Vec<Subject>) -> ApiResult<R
 
 /// Fails with the remedies if there are any findings.
 pub fn reject_blocking<'a>(findings: impl IntoIterator<Item = &'a Finding>) -> ApiResult<()> {
-    let quoted: Vec<String> = findings.into_iter().take(QUOTED_FINDINGS_MAX).map(|it| format!("{it}. {}", it.remedy.en)).collect();
+    let quoted: Vec<String> =
+        findings.into_iter().take(QUOTED_FINDINGS_MAX).map(|it| format!("{it}. {}", it.remedy.en)).collect();
     if quoted.is_empty() { Ok(()) } else { Err(ApiError::new(Code::StandardViolated, quoted.join(" "))) }
 }
 
@@ -57,8 +83,10 @@ fn placement(app: &App, document: &Document) -> (String, Option<String>) {
     if document.kind == ApplicationSpec::KIND {
         return (text("environment").unwrap_or_default(), text("owner"));
     }
-    let name = text("application").or_else(|| (document.kind == "MigrationSet").then(|| document.name().to_owned()));
-    let application = name.and_then(|name| Some(app.cache().applications.get(&name.parse().ok()?)?.spec.clone()));
+    let name =
+        text("application").or_else(|| (document.kind == "MigrationSet").then(|| document.name().to_owned()));
+    let application =
+        name.and_then(|name| Some(app.cache().applications.get(&name.parse().ok()?)?.spec.clone()));
     let (environment, owner) = application.map_or((None, None), |it| (it.environment, it.owner));
     (environment.unwrap_or_default(), text("owner").or(owner))
 }
@@ -75,11 +103,20 @@ pub async fn team_and_zone(app: &App, scope: &str, owner: Option<String>) -> Api
 }
 
 /// The subjects of a resource, each with its zone and team. `old` is its stored version.
-pub async fn subjects_of_resource(app: &App, document: Document, old: Option<Document>) -> ApiResult<Vec<Subject>> {
+pub async fn subjects_of_resource(
+    app: &App,
+    document: Document,
+    old: Option<Document>,
+) -> ApiResult<Vec<Subject>> {
     let (scope, owner) = placement(app, &document);
     let (team, zone) = team_and_zone(app, &scope, owner).await?;
-    let zone = document.spec["zone"].as_str().filter(|_| document.kind == EnvironmentSpec::KIND).map_or(zone, str::to_owned);
-    let mut subjects = spawn_blocking(move || Subject::of_resource(&document, old.as_ref())).await.map_err(ApiError::internal)?;
+    let zone = document.spec["zone"]
+        .as_str()
+        .filter(|_| document.kind == EnvironmentSpec::KIND)
+        .map_or(zone, str::to_owned);
+    let mut subjects = spawn_blocking(move || Subject::of_resource(&document, old.as_ref()))
+        .await
+        .map_err(ApiError::internal)?;
     for subject in &mut subjects {
         (subject.team, subject.zone, subject.owner_scope) = (team.clone(), zone.clone(), scope.clone());
     }
@@ -88,11 +125,19 @@ pub async fn subjects_of_resource(app: &App, document: Document, old: Option<Doc
 
 /// The subjects of everything on the platform for which there is a standard.
 pub(crate) async fn all_subjects(app: &App, rulebook: &Rulebook) -> ApiResult<Vec<Subject>> {
-    let scopes: Vec<&str> = rulebook.standards.values().chain(rulebook.tenant_standards.values()).map(|it| it.scope.as_str()).collect();
+    let scopes: Vec<&str> = rulebook
+        .standards
+        .values()
+        .chain(rulebook.tenant_standards.values())
+        .map(|it| it.scope.as_str())
+        .collect();
     let is_needed = |kind: &str| scopes.contains(&kind) || ["Api", "MigrationSet"].contains(&kind);
-    let plurals: Vec<&str> = RESOURCE_KINDS.iter().filter(|(kind, _)| is_needed(kind)).map(|(_, plural)| *plural).collect();
+    let plurals: Vec<&str> =
+        RESOURCE_KINDS.iter().filter(|(kind, _)| is_needed(kind)).map(|(_, plural)| *plural).collect();
     let mut subjects = app.extension::<RunningSubjects>()(app.clone()).await?;
-    for document in app.documents(&plurals, None).await?.into_iter().filter(|it| it.metadata.deleted_at.is_none()) {
+    for document in
+        app.documents(&plurals, None).await?.into_iter().filter(|it| it.metadata.deleted_at.is_none())
+    {
         subjects.extend(subjects_of_resource(app, document, None).await?);
     }
     Ok(subjects)

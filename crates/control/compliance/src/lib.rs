@@ -7,7 +7,9 @@ mod evaluation;
 mod scan;
 
 use dujiang_apiserver::Extensions;
-pub use evaluation::{RunningSubjects, evaluate, reject_blocking, rulebook, subjects_of_resource, team_and_zone};
+pub use evaluation::{
+    RunningSubjects, evaluate, reject_blocking, rulebook, subjects_of_resource, team_and_zone,
+};
 
 /// Adds the service to an API server that has the cloud's kinds. `running` supplies subjects that are not resources.
 pub fn register(extensions: &mut Extensions, running: RunningSubjects) {

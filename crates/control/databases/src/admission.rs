@@ -13,29 +13,48 @@ use crate::agents::{rejected, schema_states};
 pub(crate) struct AppliedMigrations;
 
 fn migrations(document: Option<&Document>) -> Option<Vec<Migration>> {
-    Some(document.filter(|it| it.kind == MigrationSetSpec::KIND)?.typed::<MigrationSetSpec>().ok()?.spec.migrations)
+    Some(
+        document
+            .filter(|it| it.kind == MigrationSetSpec::KIND)?
+            .typed::<MigrationSetSpec>()
+            .ok()?
+            .spec
+            .migrations,
+    )
 }
 
 #[async_trait]
 impl AdmissionStep for AppliedMigrations {
     async fn admit(&self, app: &App, request: &mut AdmissionRequest<'_>) -> ApiResult<()> {
-        let (Some(old), Some(new)) = (migrations(request.old.as_ref()), migrations(request.new.as_ref())) else { return Ok(()) };
+        let (Some(old), Some(new)) = (migrations(request.old.as_ref()), migrations(request.new.as_ref()))
+        else {
+            return Ok(());
+        };
         let changed: Vec<i32> = old.iter().filter(|it| !new.contains(it)).map(|it| it.version).collect();
         if changed.is_empty() {
             return Ok(());
         }
         let mut units = Vec::new();
         for (unit, state) in schema_states(app, request.name).await {
-            units.push((unit, state.map_err(|cause| rejected(format!("cannot tell which migrations are applied: {cause}")))?.applied));
+            units.push((
+                unit,
+                state
+                    .map_err(|cause| rejected(format!("cannot tell which migrations are applied: {cause}")))?
+                    .applied,
+            ));
         }
         for version in changed {
             let mut applied = units.iter().filter_map(|(unit, applied)| Some((unit, applied.get(&version)?)));
             // The oldest migrations may be omitted once every unit has them.
-            let is_retired = new.first().is_some_and(|first| version < first.version) && applied.clone().count() == units.len();
+            let is_retired = new.first().is_some_and(|first| version < first.version)
+                && applied.clone().count() == units.len();
             let sum = new.iter().find(|it| it.version == version).map(checksum);
-            if let Some((unit, _)) = applied.find(|(_, it)| Some(*it) != sum.as_ref()).filter(|_| !is_retired) {
+            if let Some((unit, _)) = applied.find(|(_, it)| Some(*it) != sum.as_ref()).filter(|_| !is_retired)
+            {
                 let verb = if sum.is_some() { "edited" } else { "removed" };
-                return Err(rejected(format!("migration {version} was {verb} after {unit} applied it; restore its text, and put the change in a new migration")));
+                return Err(rejected(format!(
+                    "migration {version} was {verb} after {unit} applied it; restore its text, and put the change in a new migration"
+                )));
             }
         }
         Ok(())

@@ -147,7 +147,10 @@ pub async fn schema_states(app: &App, application: &str) -> BTreeMap<UnitId, Res
         (id.clone(), state.map_err(|error| error.0.detail))
     };
     let cache = app.cache();
-    let units = cache.units.iter().filter(|(_, it)| it.spec.application.as_str() == application && !it.spec.slots.is_empty());
+    let units = cache
+        .units
+        .iter()
+        .filter(|(_, it)| it.spec.application.as_str() == application && !it.spec.slots.is_empty());
     let requests: Vec<_> = units.map(|(id, unit)| inspect(id, unit)).collect();
     stream::iter(requests).buffer_unordered(CONCURRENT_REQUESTS).collect().await
 }

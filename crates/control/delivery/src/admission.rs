@@ -30,15 +30,20 @@ impl AdmissionStep for DeliveryAdmission {
                 check_program(app, typed(old).as_ref(), &new, request.caller.has_certificate()).await?;
             }
             PipelineSpec::KIND => {
-                let (old, Some(mut new)) = (typed::<PipelineSpec>(old), typed::<PipelineSpec>(new)) else { return Ok(()) };
+                let (old, Some(mut new)) = (typed::<PipelineSpec>(old), typed::<PipelineSpec>(new)) else {
+                    return Ok(());
+                };
                 let is_changed = old.as_ref().is_none_or(|old| old.spec != new.spec);
                 let mut reaches_production = check_stages(app, &new).await?;
                 for stage in old.iter().flat_map(|old| &old.spec.stages) {
                     reaches_production |= is_production(app, stage.environment.as_deref()).await?;
                 }
-                let works_alone = request.caller.is_administrator() && !approval_required(app, &request.caller.name).await?;
-                new.status.privileged = request.caller.has_certificate() || new.status.privileged && !is_changed;
-                (request.new, request.needs_approval) = (Some(new.to_document()), Some(is_changed && reaches_production && !works_alone));
+                let works_alone = request.caller.is_administrator()
+                    && !approval_required(app, &request.caller.name).await?;
+                new.status.privileged =
+                    request.caller.has_certificate() || new.status.privileged && !is_changed;
+                (request.new, request.needs_approval) =
+                    (Some(new.to_document()), Some(is_changed && reaches_production && !works_alone));
             }
             PipelineSecretSpec::KIND => {
                 let Some(mut secret) = typed::<PipelineSecretSpec>(new) else { return Ok(()) };
@@ -46,7 +51,10 @@ impl AdmissionStep for DeliveryAdmission {
                 request.new = Some(secret.to_document());
             }
             ReleaseSpec::KIND if releases_in_use(app).iter().any(|name| name == request.name) => {
-                return Err(rejected(format!("an application runs {}; promote another release first", request.name)));
+                return Err(rejected(format!(
+                    "an application runs {}; promote another release first",
+                    request.name
+                )));
             }
             _ => {}
         }
@@ -57,7 +65,10 @@ impl AdmissionStep for DeliveryAdmission {
 /// The releases that any instance runs or is about to.
 pub(crate) fn releases_in_use(app: &App) -> Vec<String> {
     let cache = app.cache();
-    let releases = cache.applications.values().flat_map(|it| it.status.revisions.iter().map(|it| &it.template.release).chain([&it.spec.release]));
+    let releases = cache
+        .applications
+        .values()
+        .flat_map(|it| it.status.revisions.iter().map(|it| &it.template.release).chain([&it.spec.release]));
     releases.flatten().map(|release| release.name.clone()).collect()
 }
 
@@ -67,11 +78,16 @@ async fn check_stages(app: &App, pipeline: &Pipeline) -> ApiResult<bool> {
     for (index, stage) in pipeline.spec.stages.iter().enumerate() {
         let existing = app.resources.get::<ApplicationSpec>(stage.application.as_str()).await?;
         if existing.is_some_and(|it| it.spec.environment != stage.environment) {
-            return Err(ApiError::invalid(format!("spec.stages[{index}].environment: must be that of {}", stage.application)));
+            return Err(ApiError::invalid(format!(
+                "spec.stages[{index}].environment: must be that of {}",
+                stage.application
+            )));
         }
         let is_production = is_production(app, stage.environment.as_deref()).await?;
         if is_production && stage.automatic {
-            return Err(ApiError::invalid(format!("spec.stages[{index}].automatic: needs an environment in the dev/test zone")));
+            return Err(ApiError::invalid(format!(
+                "spec.stages[{index}].automatic: needs an environment in the dev/test zone"
+            )));
         }
         reaches_production |= is_production;
     }
@@ -79,17 +95,24 @@ async fn check_stages(app: &App, pipeline: &Pipeline) -> ApiResult<bool> {
 }
 
 /// Only an operator certificate, which could sign anything anyway, can replace a release in production by an unsigned program.
-async fn check_program(app: &App, old: Option<&Application>, new: &Application, has_certificate: bool) -> ApiResult<()> {
+async fn check_program(
+    app: &App,
+    old: Option<&Application>,
+    new: &Application,
+    has_certificate: bool,
+) -> ApiResult<()> {
     let (name, before) = (new.name(), old.map(|old| old.spec.template()));
     if before.as_ref() == Some(&new.spec.template()) {
         return Ok(());
     }
-    let needs_release = matches!(before, Some(InstanceTemplate { release: Some(_), .. })) || app.policies.spec().production;
+    let needs_release =
+        matches!(before, Some(InstanceTemplate { release: Some(_), .. })) || app.policies.spec().production;
     let cause = if new.status.canary.is_some() {
         "a rollout is in progress; wait for it, or run `dujiang rollout undo`"
     } else if new.spec.release.is_some() {
         "only a rollout sets or changes a release; use `dujiang release promote`"
-    } else if needs_release && !has_certificate && is_production(app, new.spec.environment.as_deref()).await? {
+    } else if needs_release && !has_certificate && is_production(app, new.spec.environment.as_deref()).await?
+    {
         "outside the dev/test zone it runs only signed releases; use `dujiang release promote`"
     } else {
         return Ok(());

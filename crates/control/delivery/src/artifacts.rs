@@ -51,18 +51,23 @@ impl ArtifactStore {
     }
 
     fn staging(&self) -> Result<TempDir, String> {
-        files::create_private_dir(&self.dir).and_then(|()| TempDir::new_in(&self.dir)).map_err(|error| format!("cannot write to {}: {error}", self.dir.display()))
+        files::create_private_dir(&self.dir)
+            .and_then(|()| TempDir::new_in(&self.dir))
+            .map_err(|error| format!("cannot write to {}: {error}", self.dir.display()))
     }
 
     fn install(&self, staged: &Layout, digest: &str) -> Result<Layout, String> {
         let layout = self.layout(digest);
-        let moved = files::remove_dir(&layout.0).and_then(|()| fs::rename(&staged.0, &layout.0)).and_then(|()| files::sync_dir(&self.dir));
+        let moved = files::remove_dir(&layout.0)
+            .and_then(|()| fs::rename(&staged.0, &layout.0))
+            .and_then(|()| files::sync_dir(&self.dir));
         moved.map(|()| layout).map_err(|error| format!("cannot store the release: {error}"))
     }
 
     /// The verified package. A local copy that is missing or altered is replaced from the registry.
     fn open(&self, release: &ReleaseSpec, remote: Option<&RegistrySpec>) -> Result<PathBuf, String> {
-        let image = SignedImage { digest: release.digest.clone(), package_sha256: release.package_sha256.clone() };
+        let image =
+            SignedImage { digest: release.digest.clone(), package_sha256: release.package_sha256.clone() };
         let verify_local = || self.layout(&release.digest).verify(&image, &self.key);
         let (Err(_), Some(remote)) = (verify_local(), remote) else { return verify_local() };
         let _guard = lock(&self.replacing);
@@ -87,7 +92,12 @@ async fn remote(app: &App) -> ApiResult<Option<RegistrySpec>> {
 /// Verifies a release's signature and digests, and returns the path of its package.
 pub(crate) async fn open(app: &App, release: &ReleaseSpec) -> ApiResult<PathBuf> {
     let (store, remote, release) = (store(app), remote(app).await?, release.clone());
-    blocking(move || store.open(&release, remote.as_ref()).map_err(|cause| format!("{} cannot be trusted: {cause}; build a new release", release.to_ref().name))).await
+    blocking(move || {
+        store.open(&release, remote.as_ref()).map_err(|cause| {
+            format!("{} cannot be trusted: {cause}; build a new release", release.to_ref().name)
+        })
+    })
+    .await
 }
 
 /// The metadata of a verified release.
@@ -97,10 +107,16 @@ pub(crate) async fn metadata(app: &App, release: &ReleaseSpec) -> ApiResult<Meta
 }
 
 /// Writes an uploaded package into a temporary directory.
-pub(crate) async fn receive<E: std::error::Error>(app: &App, body: impl Stream<Item = Result<Bytes, E>>) -> ApiResult<TempDir> {
+pub(crate) async fn receive<E: std::error::Error>(
+    app: &App,
+    body: impl Stream<Item = Result<Bytes, E>>,
+) -> ApiResult<TempDir> {
     let (staging, mut body, mut size) = (store(app).staging().map_err(rejected)?, std::pin::pin!(body), 0);
-    let mut file = tokio::fs::File::create(staging.path().join(PACKAGE_FILE)).await.map_err(ApiError::internal)?;
-    let incomplete = |cause: &dyn std::fmt::Display| ApiError::new(Code::RequestIncomplete, format!("the package did not arrive: {cause}"));
+    let mut file =
+        tokio::fs::File::create(staging.path().join(PACKAGE_FILE)).await.map_err(ApiError::internal)?;
+    let incomplete = |cause: &dyn std::fmt::Display| {
+        ApiError::new(Code::RequestIncomplete, format!("the package did not arrive: {cause}"))
+    };
     while let Some(chunk) = timeout(IDLE_TIMEOUT, body.next()).await.map_err(|error| incomplete(&error))? {
         let chunk = chunk.map_err(|error| incomplete(&error))?;
         size += chunk.len() as u64;
@@ -113,7 +129,12 @@ pub(crate) async fn receive<E: std::error::Error>(app: &App, body: impl Stream<I
 }
 
 /// Checks a release's files and further subjects against the standards. Returns the findings that do not block it.
-pub(crate) async fn check_standards(app: &App, metadata: &Metadata, options: SourceOptions, mut subjects: Vec<Subject>) -> ApiResult<Vec<Finding>> {
+pub(crate) async fn check_standards(
+    app: &App,
+    metadata: &Metadata,
+    options: SourceOptions,
+    mut subjects: Vec<Subject>,
+) -> ApiResult<Vec<Finding>> {
     let (files, has_application) = (metadata.0.clone(), !subjects.is_empty());
     let own = blocking(move || Ok(subjects_of_files(&files, &options))).await?;
     subjects.extend(own.into_iter().filter(|subject| !has_application || subject.kind != "Application"));
@@ -124,7 +145,13 @@ pub(crate) async fn check_standards(app: &App, metadata: &Metadata, options: Sou
 }
 
 /// Checks, signs and stores a received package. The result has no number yet.
-pub(crate) async fn create(app: &App, pipeline: &str, staging: TempDir, created_by: &str, privileged: bool) -> ApiResult<ReleaseSpec> {
+pub(crate) async fn create(
+    app: &App,
+    pipeline: &str,
+    staging: TempDir,
+    created_by: &str,
+    privileged: bool,
+) -> ApiResult<ReleaseSpec> {
     let package = staging.path().join(PACKAGE_FILE);
     let path = package.clone();
     let (metadata, provenance, tests, components) = blocking(move || {
@@ -136,17 +163,33 @@ pub(crate) async fn create(app: &App, pipeline: &str, staging: TempDir, created_
     if tests.failed > 0 {
         return Err(rejected(format!("{} tests failed; a release needs all to pass", tests.failed)));
     }
-    let environment = app.require::<PipelineSpec>(pipeline).await?.spec.stages.pop().and_then(|stage| stage.environment);
+    let environment =
+        app.require::<PipelineSpec>(pipeline).await?.spec.stages.pop().and_then(|stage| stage.environment);
     let options = SourceOptions { name: Some(pipeline.to_owned()), environment, ..SourceOptions::default() };
     let findings = check_standards(app, &metadata, options, Vec::new()).await?.len();
-    let (store, remote, pipeline, created_by) = (store(app), remote(app).await?, pipeline.to_owned(), created_by.to_owned());
+    let (store, remote, pipeline, created_by) =
+        (store(app), remote(app).await?, pipeline.to_owned(), created_by.to_owned());
     blocking(move || {
-        let (staged, creator) = (Layout(staging.path().join("layout")), format!("{created_by} at {}", Timestamp::now()));
-        let SignedImage { digest, package_sha256 } = staged.create(&package, (&pipeline, &creator), &provenance, &store.key)?;
+        let (staged, creator) =
+            (Layout(staging.path().join("layout")), format!("{created_by} at {}", Timestamp::now()));
+        let SignedImage { digest, package_sha256 } =
+            staged.create(&package, (&pipeline, &creator), &provenance, &store.key)?;
         remote.iter().try_for_each(|remote| registry::push(&staged, remote, &pipeline, &digest))?;
         let local = format!("oci:{}:release", store.install(&staged, &digest)?.0.display());
         let reference = remote.map_or(local, |remote| registry::reference(&remote, &pipeline, &digest));
-        Ok(ReleaseSpec { pipeline, number: 0, digest, package_sha256, reference, provenance, tests, components, findings, created_by, privileged })
+        Ok(ReleaseSpec {
+            pipeline,
+            number: 0,
+            digest,
+            package_sha256,
+            reference,
+            provenance,
+            tests,
+            components,
+            findings,
+            created_by,
+            privileged,
+        })
     })
     .await
 }
@@ -172,8 +215,17 @@ pub(crate) async fn retain(app: &App, digests: Vec<String>) -> ApiResult<()> {
     let store = store(app);
     blocking(move || {
         let kept: BTreeSet<PathBuf> = digests.iter().map(|digest| store.layout(digest).0).collect();
-        let is_old = |entry: &fs::DirEntry| entry.metadata().and_then(|it| it.modified()).is_ok_and(|at| at.elapsed().is_ok_and(|age| age > ORPHAN_AGE));
-        let mut orphans = fs::read_dir(&store.dir).into_iter().flatten().flatten().filter(|entry| !kept.contains(&entry.path()) && is_old(entry));
+        let is_old = |entry: &fs::DirEntry| {
+            entry
+                .metadata()
+                .and_then(|it| it.modified())
+                .is_ok_and(|at| at.elapsed().is_ok_and(|age| age > ORPHAN_AGE))
+        };
+        let mut orphans = fs::read_dir(&store.dir)
+            .into_iter()
+            .flatten()
+            .flatten()
+            .filter(|entry| !kept.contains(&entry.path()) && is_old(entry));
         orphans.try_for_each(|entry| files::remove_dir(&entry.path())).map_err(|error| error.to_string())
     })
     .await
@@ -184,10 +236,21 @@ pub(crate) async fn running_subjects(app: App) -> ApiResult<Vec<Subject>> {
     let mut subjects = Vec::new();
     for application in app.cache().applications.values() {
         let (Some(release), spec) = (&application.spec.release, &application.spec) else { continue };
-        let read = async { metadata(&app, &app.require::<ReleaseSpec>(&release.name).await?.spec).await?.sbom().map_err(rejected) };
-        let (team, zone) = team_and_zone(&app, spec.environment.as_deref().unwrap_or_default(), spec.owner.clone()).await?;
+        let read = async {
+            metadata(&app, &app.require::<ReleaseSpec>(&release.name).await?.spec)
+                .await?
+                .sbom()
+                .map_err(rejected)
+        };
+        let (team, zone) =
+            team_and_zone(&app, spec.environment.as_deref().unwrap_or_default(), spec.owner.clone()).await?;
         let name = dujiang_release::release::pipeline_of(&release.name).to_owned();
-        let options = SourceOptions { name: Some(name.clone()), zone: Some(zone), environment: spec.environment.clone(), previous_openapi: None };
+        let options = SourceOptions {
+            name: Some(name.clone()),
+            zone: Some(zone),
+            environment: spec.environment.clone(),
+            previous_openapi: None,
+        };
         let mut own = match read.await {
             Ok((file, text)) => {
                 let files = [(format!("{}/{file}", release.name), text)].into_iter().collect();
@@ -195,7 +258,9 @@ pub(crate) async fn running_subjects(app: App) -> ApiResult<Vec<Subject>> {
             }
             Err(error) => vec![Subject::unreadable("Release", &name, error.0.detail)],
         };
-        own.iter_mut().for_each(|subject| subject.team.clone_from(&team));
+        for subject in &mut own {
+            subject.team.clone_from(&team);
+        }
         subjects.extend(own);
     }
     Ok(subjects)

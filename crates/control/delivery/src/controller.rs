@@ -13,7 +13,9 @@ use dujiang_apiserver::mirror::Mirror;
 use dujiang_apiserver::operations::controller_operation;
 use dujiang_release::build::BuildProgress;
 use dujiang_release::dora::{DEPLOYMENTS_MAX, DeliveryMetrics, Deployment};
-use dujiang_release::operation::{Promote, RollBackRelease, RolloutProgress, RunPipeline, SUPERSEDED, rollout_of};
+use dujiang_release::operation::{
+    Promote, RollBackRelease, RolloutProgress, RunPipeline, SUPERSEDED, rollout_of,
+};
 use dujiang_release::pipeline::{Pipeline, PipelineSpec};
 use dujiang_release::release::{Release, ReleaseSpec, StageOutcome, StageRecord, pipeline_of};
 use dujiang_store::Txn;
@@ -34,7 +36,8 @@ const BATCH: usize = 32;
 pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
     let (mut mirror, _) = Mirror::open(&app, &[PipelineSpec::PLURAL, ReleaseSpec::PLURAL]).await?;
     let (mut pipelines, mut has_changed, mut pruned_at) = (Vec::new(), true, Instant::now());
-    let (mut recorded, mut tasks, mut polls) = (BTreeSet::<OperationId>::new(), JoinSet::new(), BTreeMap::<String, (Instant, AbortHandle)>::new());
+    let (mut recorded, mut tasks, mut polls) =
+        (BTreeSet::<OperationId>::new(), JoinSet::new(), BTreeMap::<String, (Instant, AbortHandle)>::new());
     loop {
         if has_changed {
             pipelines = app.resources.list::<PipelineSpec>().await?;
@@ -46,18 +49,33 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
         }
         while tasks.try_join_next().is_some() {}
         polls.retain(|name, _| pipelines.iter().any(|pipeline| pipeline.name() == name));
-        for (name, seconds) in pipelines.iter().filter_map(|it| Some((it.metadata.name.clone(), it.spec.source.as_ref()?.poll_s?))) {
-            if polls.get(&name).is_none_or(|(at, task)| task.is_finished() && at.elapsed().as_secs() >= seconds.into()) {
+        for (name, seconds) in pipelines
+            .iter()
+            .filter_map(|it| Some((it.metadata.name.clone(), it.spec.source.as_ref()?.poll_s?)))
+        {
+            if polls
+                .get(&name)
+                .is_none_or(|(at, task)| task.is_finished() && at.elapsed().as_secs() >= seconds.into())
+            {
                 let (app, pipeline) = (app.clone(), name.clone());
                 // A failure is in the pipeline's status.
-                polls.insert(name, (Instant::now(), tasks.spawn(async move { drop(source::poll(&app, &pipeline).await) })));
+                polls.insert(
+                    name,
+                    (Instant::now(), tasks.spawn(async move { drop(source::poll(&app, &pipeline).await) })),
+                );
             }
         }
         let finished = app.cache().finished.clone();
         recorded.retain(|id| finished.contains(id));
-        for id in finished.into_iter().filter(|id| !pipelines.is_empty() && recorded.insert(id.clone())).collect::<Vec<_>>() {
+        for id in finished
+            .into_iter()
+            .filter(|id| !pipelines.is_empty() && recorded.insert(id.clone()))
+            .collect::<Vec<_>>()
+        {
             match app.resources.get::<OperationSpec>(id.as_str()).await? {
-                Some(run) if run.spec.is::<RunPipeline>() => drop(tasks.spawn(conclude_run(app.clone(), run))),
+                Some(run) if run.spec.is::<RunPipeline>() => {
+                    drop(tasks.spawn(conclude_run(app.clone(), run)));
+                }
                 Some(operation) => record_failure(&app, &operation).await?,
                 None => {}
             }
@@ -74,18 +92,36 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
 async fn promote_automatically(app: &App, mut pipeline: Pipeline, releases: &[Release]) -> ApiResult<()> {
     let mut txn = Txn::new();
     for (index, stage) in pipeline.spec.stages.iter().enumerate().filter(|(_, stage)| stage.automatic) {
-        let (previous, state) = (index.checked_sub(1).map(|index| &pipeline.spec.stages[index].name), pipeline.status.stages.entry(stage.name.clone()).or_default());
+        let (previous, state) = (
+            index.checked_sub(1).map(|index| &pipeline.spec.stages[index].name),
+            pipeline.status.stages.entry(stage.name.clone()).or_default(),
+        );
         let is_eligible = |it: &&Release| {
-            it.spec.pipeline == pipeline.metadata.name && it.spec.number > state.considered && previous.is_none_or(|name| it.status.is_verified(name))
+            it.spec.pipeline == pipeline.metadata.name
+                && it.spec.number > state.considered
+                && previous.is_none_or(|name| it.status.is_verified(name))
         };
         let mut eligible: Vec<&Release> = releases.iter().filter(is_eligible).collect();
         eligible.sort_by_key(|release| release.spec.number);
         let Some(newest) = eligible.pop().filter(|_| state.held_by.is_none()) else { continue };
         state.considered = newest.spec.number;
-        let spec = OperationSpec::new(&Promote { release: newest.name().to_owned(), stage: stage.name.clone() });
-        txn.save(&controller_operation(spec, &format!("promote {} to {} automatically", newest.name(), stage.name)))?;
-        for mut skipped in eligible.into_iter().rev().filter(|it| !it.status.stages.contains_key(&stage.name)).take(BATCH).cloned() {
-            skipped.status.stages.insert(stage.name.clone(), StageRecord { outcome: StageOutcome::Superseded, operation: None, at: Timestamp::now() });
+        let spec =
+            OperationSpec::new(&Promote { release: newest.name().to_owned(), stage: stage.name.clone() });
+        txn.save(&controller_operation(
+            spec,
+            &format!("promote {} to {} automatically", newest.name(), stage.name),
+        ))?;
+        for mut skipped in eligible
+            .into_iter()
+            .rev()
+            .filter(|it| !it.status.stages.contains_key(&stage.name))
+            .take(BATCH)
+            .cloned()
+        {
+            skipped.status.stages.insert(
+                stage.name.clone(),
+                StageRecord { outcome: StageOutcome::Superseded, operation: None, at: Timestamp::now() },
+            );
             txn.save(&skipped)?;
         }
         // This write triggers another pass for the later stages.
@@ -110,28 +146,61 @@ async fn conclude_run(app: App, run: Operation) {
         // An unreachable host's runner ends with its steps' timeouts.
         let _ = source::send(&app, &host, Method::DELETE, &format!("{pipeline}/{}", run.name()), None).await;
     }
-    source::report_status(&app, pipeline, &commit, if is_failed { "failure" } else { "success" }, last_reason(&run)).await;
+    source::report_status(
+        &app,
+        pipeline,
+        &commit,
+        if is_failed { "failure" } else { "success" },
+        last_reason(&run),
+    )
+    .await;
 }
 
 /// Records a rollout that started and failed. Its workflow records one that succeeds.
 async fn record_failure(app: &App, operation: &Operation) -> ApiResult<()> {
-    let failure = operation.status.events.last().filter(|event| event.name == "failed" && !operation.spec.is::<RollBackRelease>());
-    let Some((Promote { release, stage }, failure)) = rollout_of(&operation.spec).zip(failure) else { return Ok(()) };
-    let (pipeline, stored) = (app.resources.get::<PipelineSpec>(pipeline_of(&release)).await?, app.resources.get::<ReleaseSpec>(&release).await?);
+    let failure = operation
+        .status
+        .events
+        .last()
+        .filter(|event| event.name == "failed" && !operation.spec.is::<RollBackRelease>());
+    let Some((Promote { release, stage }, failure)) = rollout_of(&operation.spec).zip(failure) else {
+        return Ok(());
+    };
+    let (pipeline, stored) = (
+        app.resources.get::<PipelineSpec>(pipeline_of(&release)).await?,
+        app.resources.get::<ReleaseSpec>(&release).await?,
+    );
     let Some((mut pipeline, mut stored)) = pipeline.zip(stored) else { return Ok(()) };
-    if stored.status.stages.get(&stage).is_some_and(|record| record.outcome == StageOutcome::Verified || record.at >= failure.at) {
+    if stored
+        .status
+        .stages
+        .get(&stage)
+        .is_some_and(|record| record.outcome == StageOutcome::Verified || record.at >= failure.at)
+    {
         return Ok(());
     }
-    let outcome = if failure.reason.starts_with(SUPERSEDED) { StageOutcome::Superseded } else { StageOutcome::Failed };
-    let (exposed, mut txn) = (result_of::<RolloutProgress>(operation).steps.into_iter().find(|step| step.canary.requests() > 0), Txn::new());
+    let outcome =
+        if failure.reason.starts_with(SUPERSEDED) { StageOutcome::Superseded } else { StageOutcome::Failed };
+    let (exposed, mut txn) = (
+        result_of::<RolloutProgress>(operation).steps.into_iter().find(|step| step.canary.requests() > 0),
+        Txn::new(),
+    );
     let is_last = pipeline.spec.stages.last().is_some_and(|last| last.name == stage);
     if let Some(step) = exposed.filter(|_| is_last && outcome == StageOutcome::Failed) {
         let (at, deployments) = (step.started_at, &mut pipeline.status.deployments);
-        deployments.push(Deployment { release, at, lead_time_s: None, recovery_s: Some(failure.at.duration_since(at).as_secs()) });
+        deployments.push(Deployment {
+            release,
+            at,
+            lead_time_s: None,
+            recovery_s: Some(failure.at.duration_since(at).as_secs()),
+        });
         deployments.drain(..deployments.len().saturating_sub(DEPLOYMENTS_MAX));
         txn.save(&pipeline)?;
     }
-    stored.status.stages.insert(stage, StageRecord { outcome, operation: Some(operation.name().to_owned()), at: failure.at });
+    stored
+        .status
+        .stages
+        .insert(stage, StageRecord { outcome, operation: Some(operation.name().to_owned()), at: failure.at });
     txn.save(&stored)?;
     app.commit(txn).await.map(drop)
 }
@@ -140,27 +209,47 @@ async fn record_failure(app: &App, operation: &Operation) -> ApiResult<()> {
 fn publish_metrics(app: &App, pipelines: &[Pipeline]) {
     type Field = fn(&DeliveryMetrics) -> Option<f64>;
     let gauges: [(&str, &str, Field); 4] = [
-        ("delivery_deployments", "Final rollouts to the last stage in 30 days", |it| Some(it.deployments as f64)),
-        ("delivery_lead_time_seconds", "Median time from commit to final rollout", |it| Some(it.lead_time_s? as f64)),
-        ("delivery_change_failure_ratio", "Share of the changes that were rolled back", |it| Some(it.failure_percent? as f64 / 100.0)),
-        ("delivery_recovery_seconds", "Median time until a failed change was rolled back", |it| Some(it.recovery_s? as f64)),
+        ("delivery_deployments", "Final rollouts to the last stage in 30 days", |it| {
+            Some(it.deployments as f64)
+        }),
+        ("delivery_lead_time_seconds", "Median time from commit to final rollout", |it| {
+            Some(it.lead_time_s? as f64)
+        }),
+        ("delivery_change_failure_ratio", "Share of the changes that were rolled back", |it| {
+            Some(it.failure_percent? as f64 / 100.0)
+        }),
+        ("delivery_recovery_seconds", "Median time until a failed change was rolled back", |it| {
+            Some(it.recovery_s? as f64)
+        }),
     ];
     for (name, help, field) in gauges {
-        let sample = |it: &Pipeline| Some((vec![("pipeline", it.name().to_owned())], field(&DeliveryMetrics::of(&it.status.deployments, Timestamp::now()))?));
+        let sample = |it: &Pipeline| {
+            Some((
+                vec![("pipeline", it.name().to_owned())],
+                field(&DeliveryMetrics::of(&it.status.deployments, Timestamp::now()))?,
+            ))
+        };
         app.metrics.set_gauge(name, help, pipelines.iter().filter_map(sample).collect());
     }
 }
 
 async fn prune(app: &App, pipelines: &[Pipeline]) -> ApiResult<()> {
     let (mut needed, mut digests) = (releases_in_use(app), Vec::new());
-    needed.extend(pipelines.iter().flat_map(|it| it.status.stages.values()).filter_map(|stage| stage.previous.clone()));
-    needed.extend(app.cache().operations.values().filter_map(|operation| Some(rollout_of(&operation.spec)?.release)));
+    needed.extend(
+        pipelines.iter().flat_map(|it| it.status.stages.values()).filter_map(|stage| stage.previous.clone()),
+    );
+    needed.extend(
+        app.cache().operations.values().filter_map(|operation| Some(rollout_of(&operation.spec)?.release)),
+    );
     for release in app.resources.list::<ReleaseSpec>().await? {
-        let is_recent = pipelines.iter().any(|it| it.name() == release.spec.pipeline && it.status.releases < release.spec.number + RETAINED);
+        let is_recent = pipelines.iter().any(|it| {
+            it.name() == release.spec.pipeline && it.status.releases < release.spec.number + RETAINED
+        });
         if is_recent || needed.contains(&release.metadata.name) {
             digests.push(release.spec.digest);
         } else {
-            app.commit(Txn::new().check(release.key(), release.metadata.revision).delete(release.key())).await?;
+            app.commit(Txn::new().check(release.key(), release.metadata.revision).delete(release.key()))
+                .await?;
         }
     }
     artifacts::retain(app, digests).await

@@ -54,29 +54,54 @@ pub(crate) fn routes(all: &mut Routes) {
 #[utoipa::path(post, path = "/v1/pipelines/{name}/webhook", tag = "delivery",
     params(("name" = String, Path), ("X-Hub-Signature-256" = String, Header, description = "sha256= and the body's HMAC with WEBHOOK_SECRET")),
     request_body = Object, responses((status = 200, body = Object, description = "`run` names the new run, if there is one")))]
-async fn receive_webhook(State(app): State<App>, Path(name): Path<String>, request: Request) -> ApiResult<Response> {
+async fn receive_webhook(
+    State(app): State<App>,
+    Path(name): Path<String>,
+    request: Request,
+) -> ApiResult<Response> {
     if app.leader.term().is_none() {
         return proxy::anonymously_to_leader(&app, request).await;
     }
     let (parts, content) = request.into_parts();
-    let (content, secret) = (body::read(content).await?, source::secrets(&app, &name).await.ok().and_then(|mut all| all.remove(WEBHOOK_SECRET)));
-    let signature = parts.headers.get(SIGNATURE_HEADER).and_then(|value| HEXLOWER_PERMISSIVE.decode(value.as_bytes().strip_prefix(b"sha256=")?).ok());
-    let key = secret.filter(|secret| !secret.0.is_empty()).map(|secret| hmac::Key::new(hmac::HMAC_SHA256, secret.0.as_bytes()));
+    let (content, secret) = (
+        body::read(content).await?,
+        source::secrets(&app, &name).await.ok().and_then(|mut all| all.remove(WEBHOOK_SECRET)),
+    );
+    let signature = parts
+        .headers
+        .get(SIGNATURE_HEADER)
+        .and_then(|value| HEXLOWER_PERMISSIVE.decode(value.as_bytes().strip_prefix(b"sha256=")?).ok());
+    let key = secret
+        .filter(|secret| !secret.0.is_empty())
+        .map(|secret| hmac::Key::new(hmac::HMAC_SHA256, secret.0.as_bytes()));
     if key.zip(signature).is_none_or(|(key, signature)| hmac::verify(&key, &content, &signature).is_err()) {
-        return Err(ApiError::new(Code::Forbidden, format!("X-Hub-Signature-256 is missing, or does not match the pipeline's secret {WEBHOOK_SECRET}")));
+        return Err(ApiError::new(
+            Code::Forbidden,
+            format!(
+                "X-Hub-Signature-256 is missing, or does not match the pipeline's secret {WEBHOOK_SECRET}"
+            ),
+        ));
     }
     let _permit = WEBHOOKS.try_acquire().map_err(|_| busy())?;
     Ok(Json(json!({"run": source::poll(&app, &name).await?})).into_response())
 }
 
 fn busy() -> ApiError {
-    ApiError(dujiang_api::Problem::new(Code::TooManyRequests, "too many are in progress; try again").with_retry_after(5))
+    ApiError(
+        dujiang_api::Problem::new(Code::TooManyRequests, "too many are in progress; try again")
+            .with_retry_after(5),
+    )
 }
 
 /// Creates a release from a package, as `dujiang release create` builds it.
 #[utoipa::path(put, path = "/v1/pipelines/{name}/content", tag = "delivery", params(("name" = String, Path,)),
     request_body(content = String, content_type = "application/octet-stream"), responses((status = 201, body = Release)))]
-async fn upload_release(State(app): State<App>, Extension(caller): Extension<Caller>, Path(name): Path<String>, body: Body) -> ApiResult<Response> {
+async fn upload_release(
+    State(app): State<App>,
+    Extension(caller): Extension<Caller>,
+    Path(name): Path<String>,
+    body: Body,
+) -> ApiResult<Response> {
     app.require::<PipelineSpec>(&name).await?;
     let _permit = UPLOADS.try_acquire().map_err(|_| busy())?;
     let staging = artifacts::receive(&app, body.into_data_stream()).await?;
@@ -104,7 +129,11 @@ async fn retry_conflicts<T, F: Future<Output = ApiResult<T>>>(attempt: impl Fn()
 async fn download_release(State(app): State<App>, Path(name): Path<String>) -> ApiResult<Response> {
     let package = artifacts::open(&app, &app.require::<ReleaseSpec>(&name).await?.spec).await?;
     let file = tokio::fs::File::open(package).await.map_err(ApiError::internal)?;
-    Ok(([("content-type", "application/octet-stream")], Body::from_stream(ReaderStream::with_capacity(file, CHUNK_BYTES))).into_response())
+    Ok((
+        [("content-type", "application/octet-stream")],
+        Body::from_stream(ReaderStream::with_capacity(file, CHUNK_BYTES)),
+    )
+        .into_response())
 }
 
 /// Returns the public key that verifies releases, in PEM.
@@ -116,7 +145,8 @@ async fn get_release_key(State(app): State<App>) -> String {
 /// A run or a rollout of this pipeline.
 async fn own_operation(app: &App, pipeline: &str, name: &str) -> ApiResult<Operation> {
     let operation = app.require::<OperationSpec>(name).await?;
-    let is_own = operation.spec.target.name == pipeline && (operation.spec.is::<RunPipeline>() || rollout_of(&operation.spec).is_some());
+    let is_own = operation.spec.target.name == pipeline
+        && (operation.spec.is::<RunPipeline>() || rollout_of(&operation.spec).is_some());
     Some(operation).filter(|_| is_own).ok_or_else(|| ApiError::not_found(OperationSpec::KIND, name))
 }
 
@@ -131,13 +161,19 @@ struct LogRange {
 /// Returns a part of a run's log, from the host that ran it.
 #[utoipa::path(get, path = "/v1/pipelines/{name}/operations/{id}/log", tag = "delivery",
     params(("name" = String, Path), ("id" = String, Path), LogRange), responses((status = 200, body = BuildLog)))]
-async fn get_run_log(State(app): State<App>, Path((name, id)): Path<(String, String)>, Query(range): Query<LogRange>) -> ApiResult<Json<BuildLog>> {
-    let (BuildProgress { host, .. }, offset) = (result_of(&own_operation(&app, &name, &id).await?), range.offset.unwrap_or_default());
+async fn get_run_log(
+    State(app): State<App>,
+    Path((name, id)): Path<(String, String)>,
+    Query(range): Query<LogRange>,
+) -> ApiResult<Json<BuildLog>> {
+    let (BuildProgress { host, .. }, offset) =
+        (result_of(&own_operation(&app, &name, &id).await?), range.offset.unwrap_or_default());
     if host.is_empty() {
         return Ok(Json(BuildLog { text: String::new(), next: offset }));
     }
     let log = source::call(&app, &host, Method::GET, &format!("{name}/{id}/log/{offset}"), None).await;
-    log.map(Json).map_err(|cause| ApiError::new(Code::EngineFailed, format!("cannot read the log on {host}: {cause}")))
+    log.map(Json)
+        .map_err(|cause| ApiError::new(Code::EngineFailed, format!("cannot read the log on {host}: {cause}")))
 }
 
 /// What to do with a run or a rollout.
@@ -181,6 +217,12 @@ async fn control_operation(
 /// Returns the four DORA metrics of a pipeline's last stage over 30 days.
 #[utoipa::path(get, path = "/v1/pipelines/{name}/metrics", tag = "delivery", params(("name" = String, Path,)),
     responses((status = 200, body = DeliveryMetrics)))]
-async fn get_delivery_metrics(State(app): State<App>, Path(name): Path<String>) -> ApiResult<Json<DeliveryMetrics>> {
-    Ok(Json(DeliveryMetrics::of(&app.require::<PipelineSpec>(&name).await?.status.deployments, Timestamp::now())))
+async fn get_delivery_metrics(
+    State(app): State<App>,
+    Path(name): Path<String>,
+) -> ApiResult<Json<DeliveryMetrics>> {
+    Ok(Json(DeliveryMetrics::of(
+        &app.require::<PipelineSpec>(&name).await?.status.deployments,
+        Timestamp::now(),
+    )))
 }

@@ -29,16 +29,23 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 const SYSTEM_ROOTS: &str = "/etc/ssl/certs/ca-certificates.crt";
 
 pub(crate) async fn secrets(app: &App, pipeline: &str) -> ApiResult<BTreeMap<String, Secret>> {
-    let stored = app.resources.get::<PipelineSecretSpec>(pipeline).await?.map(|it| it.spec).unwrap_or_default();
+    let stored =
+        app.resources.get::<PipelineSecretSpec>(pipeline).await?.map(|it| it.spec).unwrap_or_default();
     Ok(pipeline_key(app, pipeline)?.decrypt_all(&stored.secrets))
 }
 
 /// The repository, if agents may run its code.
 pub(crate) async fn repository(app: &App, pipeline: &Pipeline) -> ApiResult<Repository> {
     let name = pipeline.name();
-    let source = pipeline.spec.source.clone().ok_or_else(|| rejected(format!("{name} has no source; use `dujiang release create`")))?;
+    let source = pipeline
+        .spec
+        .source
+        .clone()
+        .ok_or_else(|| rejected(format!("{name} has no source; use `dujiang release create`")))?;
     if !has_isolation() && !pipeline.status.privileged {
-        return Err(rejected(format!("the agents are not root, so the steps of {name} would run as the platform's user; apply it with an operator certificate")));
+        return Err(rejected(format!(
+            "the agents are not root, so the steps of {name} would run as the platform's user; apply it with an operator certificate"
+        )));
     }
     Ok(Repository { pipeline: name.to_owned(), source, token: secrets(app, name).await?.remove(GIT_TOKEN) })
 }
@@ -46,21 +53,48 @@ pub(crate) async fn repository(app: &App, pipeline: &Pipeline) -> ApiResult<Repo
 /// A reporting host for a pipeline's runs, and the same one each time, which has its cache. Hosts with the label
 /// `zone=dev-test` are the only ones used if there are any.
 pub(crate) fn build_host(app: &App, pipeline: &str) -> ApiResult<HostId> {
-    let (cache, is_reserved) = (app.cache(), |host: &Host| host.metadata.labels.get("zone").is_some_and(|zone| zone == DEV_TEST));
+    let (cache, is_reserved) =
+        (app.cache(), |host: &Host| host.metadata.labels.get("zone").is_some_and(|zone| zone == DEV_TEST));
     let has_reserved = cache.hosts.values().any(is_reserved);
-    let hosts = cache.hosts.iter().filter(|(id, host)| is_reserved(host) == has_reserved && host.status.phase.accepts_clients() && app.is_reporting(id));
-    let rank = |id: &HostId| ring::digest::digest(&ring::digest::SHA256, format!("{pipeline}/{id}").as_bytes()).as_ref().to_vec();
-    hosts.map(|(id, _)| id.clone()).min_by_key(rank).ok_or_else(|| ApiError::new(Code::UnitUnavailable, "no host for builds is reporting"))
+    let hosts = cache.hosts.iter().filter(|(id, host)| {
+        is_reserved(host) == has_reserved && host.status.phase.accepts_clients() && app.is_reporting(id)
+    });
+    let rank = |id: &HostId| {
+        ring::digest::digest(&ring::digest::SHA256, format!("{pipeline}/{id}").as_bytes()).as_ref().to_vec()
+    };
+    hosts
+        .map(|(id, _)| id.clone())
+        .min_by_key(rank)
+        .ok_or_else(|| ApiError::new(Code::UnitUnavailable, "no host for builds is reporting"))
 }
 
 /// Sends a request about builds to an agent.
-pub(crate) async fn send(app: &App, host: &str, method: Method, path: &str, body: Option<&Value>) -> Result<reqwest::Response, String> {
+pub(crate) async fn send(
+    app: &App,
+    host: &str,
+    method: Method,
+    path: &str,
+    body: Option<&Value>,
+) -> Result<reqwest::Response, String> {
     let spec = host.parse().ok().and_then(|id: HostId| Some(app.cache().hosts.get(&id)?.spec.clone()));
-    proxy::to_agent(app, &spec.ok_or_else(|| format!("{host} was removed"))?, method, &format!("/v1/builds/{path}"), body).await
+    proxy::to_agent(
+        app,
+        &spec.ok_or_else(|| format!("{host} was removed"))?,
+        method,
+        &format!("/v1/builds/{path}"),
+        body,
+    )
+    .await
 }
 
 /// Like [`send`], with a JSON response.
-pub(crate) async fn call<T: DeserializeOwned>(app: &App, host: &str, method: Method, path: &str, body: Option<&Value>) -> Result<T, String> {
+pub(crate) async fn call<T: DeserializeOwned>(
+    app: &App,
+    host: &str,
+    method: Method,
+    path: &str,
+    body: Option<&Value>,
+) -> Result<T, String> {
     send(app, host, method, path, body).await?.json().await.map_err(|error| chain(&error))
 }
 
@@ -72,8 +106,17 @@ pub(crate) async fn resolve(app: &App, pipeline: &Pipeline) -> ApiResult<String>
 
 /// Fails if the pipeline has too many unfinished runs.
 pub(crate) fn check_queue(app: &App, pipeline: &str) -> ApiResult<()> {
-    let queued = app.cache().operations.values().filter(|it| it.spec.is::<RunPipeline>() && it.spec.target.name == pipeline).count();
-    if queued < QUEUED_RUNS_MAX { Ok(()) } else { Err(rejected(format!("{pipeline} has {queued} unfinished runs; wait for them, or cancel some"))) }
+    let queued = app
+        .cache()
+        .operations
+        .values()
+        .filter(|it| it.spec.is::<RunPipeline>() && it.spec.target.name == pipeline)
+        .count();
+    if queued < QUEUED_RUNS_MAX {
+        Ok(())
+    } else {
+        Err(rejected(format!("{pipeline} has {queued} unfinished runs; wait for them, or cancel some")))
+    }
 }
 
 /// Starts a run if the branch has a new head, and records any failure in the pipeline's status. Returns the run's name.
@@ -84,9 +127,14 @@ pub(crate) async fn poll(app: &App, name: &str) -> ApiResult<Option<String>> {
     let (mut pipeline, mut txn, mut run) = (app.require::<PipelineSpec>(name).await?, Txn::new(), None);
     let before = pipeline.status.clone();
     pipeline.status.poll_error = head.as_ref().err().map(|error| error.0.detail.clone());
-    if let Some(commit) = head.as_ref().ok().filter(|commit| before.commit.as_ref() != Some(commit) && pipeline.spec.source == seen.spec.source) {
+    if let Some(commit) = head
+        .as_ref()
+        .ok()
+        .filter(|commit| before.commit.as_ref() != Some(commit) && pipeline.spec.source == seen.spec.source)
+    {
         pipeline.status.commit = Some(commit.clone());
-        let spec = OperationSpec::new(&RunPipeline { pipeline: name.to_owned(), commit: Some(commit.clone()) });
+        let spec =
+            OperationSpec::new(&RunPipeline { pipeline: name.to_owned(), commit: Some(commit.clone()) });
         txn.save(run.insert(controller_operation(spec, &format!("build the new commit {commit:.12}"))))?;
     }
     if pipeline.status != before {
@@ -100,13 +148,31 @@ pub(crate) async fn poll(app: &App, name: &str) -> ApiResult<Option<String>> {
 pub(crate) async fn report_status(app: &App, pipeline: &str, commit: &str, state: &str, description: &str) {
     let post = async {
         let source = app.require::<PipelineSpec>(pipeline).await?.spec.source;
-        let Some(url) = source.and_then(|source| source.status_url).filter(|_| !commit.is_empty()) else { return Ok(()) };
-        let builder = std::fs::read_to_string(SYSTEM_ROOTS).ok().and_then(|roots| anonymous_http_client(&roots).ok()).unwrap_or_else(plain_http_client);
-        let client = builder.https_only(false).redirect(reqwest::redirect::Policy::none()).timeout(STATUS_TIMEOUT).build().map_err(ApiError::internal)?;
+        let Some(url) = source.and_then(|source| source.status_url).filter(|_| !commit.is_empty()) else {
+            return Ok(());
+        };
+        let builder = std::fs::read_to_string(SYSTEM_ROOTS)
+            .ok()
+            .and_then(|roots| anonymous_http_client(&roots).ok())
+            .unwrap_or_else(plain_http_client);
+        let client = builder
+            .https_only(false)
+            .redirect(reqwest::redirect::Policy::none())
+            .timeout(STATUS_TIMEOUT)
+            .build()
+            .map_err(ApiError::internal)?;
         let token = secrets(app, pipeline).await?.remove(GIT_TOKEN).map(|token| token.0).unwrap_or_default();
         let body = json!({"state": state, "context": format!("dujiang/{pipeline}"), "description": format!("{description:.140}")});
-        let request = client.post(format!("{}/{commit}", url.trim_end_matches('/'))).header(header::AUTHORIZATION, format!("token {token}"));
-        request.json(&body).send().await.and_then(reqwest::Response::error_for_status).map(drop).map_err(ApiError::internal)
+        let request = client
+            .post(format!("{}/{commit}", url.trim_end_matches('/')))
+            .header(header::AUTHORIZATION, format!("token {token}"));
+        request
+            .json(&body)
+            .send()
+            .await
+            .and_then(reqwest::Response::error_for_status)
+            .map(drop)
+            .map_err(ApiError::internal)
     };
     if let Err::<(), ApiError>(error) = post.await {
         tracing::warn!(pipeline, commit, error = error.0.detail, "cannot report a commit status");

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use dujiang_api::operation::{Operation, OperationState};
 use dujiang_api::Code;
+use dujiang_api::operation::{Operation, OperationState};
 use dujiang_apiserver::App;
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_compliance::team_and_zone;
@@ -22,7 +22,9 @@ pub(crate) fn rejected(detail: impl Into<String>) -> ApiError {
 }
 
 /// Runs file or process work on a blocking thread. Its error rejects the request.
-pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> Result<T, String> + Send + 'static) -> ApiResult<T> {
+pub(crate) async fn blocking<T: Send + 'static>(
+    work: impl FnOnce() -> Result<T, String> + Send + 'static,
+) -> ApiResult<T> {
     tokio::task::spawn_blocking(work).await.map_err(ApiError::internal)?.map_err(rejected)
 }
 
@@ -49,7 +51,10 @@ pub(crate) fn result_of<T: DeserializeOwned + Default>(operation: &Operation) ->
 /// Makes a step wait, and logs the reason if it is new.
 pub(crate) async fn wait(operation: &mut Operation, reason: impl Into<String>) -> Progress {
     let (reason, events) = (reason.into(), &operation.status.events);
-    if !reason.is_empty() && events.len() < WAITING_EVENTS_MAX && events.last().is_none_or(|last| last.reason != reason) {
+    if !reason.is_empty()
+        && events.len() < WAITING_EVENTS_MAX
+        && events.last().is_none_or(|last| last.reason != reason)
+    {
         operation.status.log("waiting", reason, Timestamp::now());
     } else {
         tokio::time::sleep(WAIT_INTERVAL).await;
@@ -58,9 +63,14 @@ pub(crate) async fn wait(operation: &mut Operation, reason: impl Into<String>) -
 }
 
 /// An older and a newer approved, unfinished operation that `competes` with this one.
-pub(crate) fn competitors(app: &App, operation: &Operation, competes: impl Fn(&Operation) -> bool) -> [Option<Operation>; 2] {
+pub(crate) fn competitors(
+    app: &App,
+    operation: &Operation,
+    competes: impl Fn(&Operation) -> bool,
+) -> [Option<Operation>; 2] {
     let (cache, order) = (app.cache(), |it: &Operation| (it.metadata.created_at, it.metadata.uid.clone()));
-    let others = || cache.operations.values().filter(|it| it.status.state != OperationState::Awaiting && competes(it));
+    let others =
+        || cache.operations.values().filter(|it| it.status.state != OperationState::Awaiting && competes(it));
     let newer = others().find(|it| order(it) > order(operation) && it.status.abort.is_none());
     [others().find(|it| order(it) < order(operation)).cloned(), newer.cloned()]
 }

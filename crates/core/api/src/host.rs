@@ -189,11 +189,16 @@ pub fn serving_addresses(application: &Application, host: &Host) -> Vec<SocketAd
 }
 
 /// The addresses of one set of instances on a host.
-pub fn instance_addresses(Application { spec, status, .. }: &Application, set: InstanceSet, host: &Host) -> Vec<SocketAddr> {
+pub fn instance_addresses(
+    Application { spec, status, .. }: &Application,
+    set: InstanceSet,
+    host: &Host,
+) -> Vec<SocketAddr> {
     if status.template(set.revision).map_or(&spec.image, |template| &template.image).is_none() {
         return set.numbers(spec.instances).map(|number| host.spec.instance_address(spec, number)).collect();
     }
-    let pods = status.endpoints.iter().filter(|it| it.host.as_str() == host.name() && it.revision == set.revision);
+    let pods =
+        status.endpoints.iter().filter(|it| it.host.as_str() == host.name() && it.revision == set.revision);
     pods.map(|pod| pod.address).collect()
 }
 

@@ -144,7 +144,8 @@ impl ApplicationStatus {
 
     /// The canary's instances in a data center.
     pub fn canary_in(&self, dc: &DcId) -> Option<InstanceSet> {
-        let (revision, DataCenterInstances { serving, idle }) = (self.canary.as_ref()?.revision, self.instances_in(dc));
+        let (revision, DataCenterInstances { serving, idle }) =
+            (self.canary.as_ref()?.revision, self.instances_in(dc));
         idle.into_iter().chain([serving]).find(|set| set.revision == revision)
     }
 

@@ -188,8 +188,33 @@ impl ApplicationSpec {
 
     /// What its instances run.
     pub fn template(&self) -> InstanceTemplate {
-        let Self { command, image, release, args, env, files, probe, metrics, memory_mib, cpu_millis, services, .. } = self.clone();
-        InstanceTemplate { command, image, release, args, env, files, probe, metrics, memory_mib, cpu_millis, services }
+        let Self {
+            command,
+            image,
+            release,
+            args,
+            env,
+            files,
+            probe,
+            metrics,
+            memory_mib,
+            cpu_millis,
+            services,
+            ..
+        } = self.clone();
+        InstanceTemplate {
+            command,
+            image,
+            release,
+            args,
+            env,
+            files,
+            probe,
+            metrics,
+            memory_mib,
+            cpu_millis,
+            services,
+        }
     }
 
     /// Whether it serves requests for hostnames that no application owns.

@@ -40,7 +40,13 @@ pub struct AnalysisSpec {
 
 impl Default for AnalysisSpec {
     fn default() -> Self {
-        Self { min_requests: 100, max_error_increase: 1.0, max_latency_ratio: 2, timeout_s: 600, checks: Vec::new() }
+        Self {
+            min_requests: 100,
+            max_error_increase: 1.0,
+            max_latency_ratio: 2,
+            timeout_s: 600,
+            checks: Vec::new(),
+        }
     }
 }
 
@@ -71,7 +77,10 @@ impl AnalysisSpec {
             (self.min_requests >= 10, "min_requests: must be at least 10"),
             ((0.0..=10.0).contains(&self.max_error_increase), "max_error_increase: must be between 0 and 10"),
             ((1..=100).contains(&self.max_latency_ratio), "max_latency_ratio: must be between 1 and 100"),
-            (self.checks.len() <= 8 && self.checks.iter().all(has_limit), "checks: at most 8 are allowed, each with min, max or max_ratio"),
+            (
+                self.checks.len() <= 8 && self.checks.iter().all(has_limit),
+                "checks: at most 8 are allowed, each with min, max or max_ratio",
+            ),
         ];
         rules.iter().filter(|(is_valid, _)| !is_valid).map(|(_, message)| (*message).to_owned()).collect()
     }
@@ -142,12 +151,24 @@ impl StepAnalysis {
 
     /// Discards the sample, because a move or a failover has affected it.
     pub fn restart(&mut self, epochs: u64, now: Timestamp) {
-        *self = Self { started_at: self.started_at, is_passed: self.is_passed, ..Self::new(self.description.clone(), epochs, now) };
+        *self = Self {
+            started_at: self.started_at,
+            is_passed: self.is_passed,
+            ..Self::new(self.description.clone(), epochs, now)
+        };
     }
 
     /// Evaluates the window. `baseline` holds the stable version's requests of the previous step.
-    pub fn evaluate(&mut self, spec: &AnalysisSpec, duration_s: u32, seen: Observation, baseline: &TrackSample, now: Timestamp) -> Decision {
-        let (elapsed, duration) = (now.duration_since(self.window_at), SignedDuration::from_secs(duration_s.into()));
+    pub fn evaluate(
+        &mut self,
+        spec: &AnalysisSpec,
+        duration_s: u32,
+        seen: Observation,
+        baseline: &TrackSample,
+        now: Timestamp,
+    ) -> Decision {
+        let (elapsed, duration) =
+            (now.duration_since(self.window_at), SignedDuration::from_secs(duration_s.into()));
         (self.stable, self.canary) = (seen.stable, seen.canary);
         if self.stable.requests() < spec.min_requests.into() {
             self.stable.add(baseline);
@@ -158,7 +179,8 @@ impl StepAnalysis {
             self.marks.drain(..self.marks.len().saturating_sub(2));
         }
         let recent = self.marks.first().and_then(|mark| self.canary.since(mark));
-        let checks: Vec<_> = spec.checks.iter().zip(&seen.checks).map(|(check, values)| check.violation(*values)).collect();
+        let checks: Vec<_> =
+            spec.checks.iter().zip(&seen.checks).map(|(check, values)| check.violation(*values)).collect();
         let proven = |canary: &TrackSample| regression(spec, canary, &self.stable, Z_CANARY, Z_STABLE);
         let failure = proven(&self.canary).or_else(|| proven(recent.as_ref()?));
         let failure = seen.crash.or(failure).or_else(|| checks.iter().find_map(|it| it.clone().ok()?));
@@ -170,13 +192,17 @@ impl StepAnalysis {
         self.failing_since = None;
         let requests = self.canary.requests();
         let doubt = (requests < spec.min_requests.into())
-            .then(|| format!("missing data: the canary has served {requests} of {} requests", spec.min_requests))
+            .then(|| {
+                format!("missing data: the canary has served {requests} of {} requests", spec.min_requests)
+            })
             .or_else(|| checks.into_iter().find_map(Result::err))
             .or_else(|| regression(spec, &self.canary, &self.stable, 0.0, 0.0));
         self.note = doubt.clone().unwrap_or_default();
         match doubt {
             _ if self.is_passed => Decision::Pass,
-            Some(reason) if elapsed > duration + SignedDuration::from_secs(spec.timeout_s.into()) => Decision::Fail(reason),
+            Some(reason) if elapsed > duration + SignedDuration::from_secs(spec.timeout_s.into()) => {
+                Decision::Fail(reason)
+            }
             Some(reason) => Decision::Wait(reason),
             None if elapsed < duration => Decision::Wait(format!("healthy after {requests} requests")),
             None => Decision::Pass,
@@ -190,29 +216,43 @@ impl MetricCheck {
         let [canary, stable] = values.map(|value| value.filter(|it| it.is_finite()));
         let missing = || format!("missing data: the query of {} does not yield one number", self.name);
         let canary = canary.ok_or_else(missing)?;
-        let relative = self.max_ratio.map(|ratio| stable.map(|stable| ratio * stable).ok_or_else(missing)).transpose()?;
-        let above = self.max.into_iter().chain(relative).find(|max| canary > *max).map(|max| format!("above {max}"));
+        let relative = self
+            .max_ratio
+            .map(|ratio| stable.map(|stable| ratio * stable).ok_or_else(missing))
+            .transpose()?;
+        let above =
+            self.max.into_iter().chain(relative).find(|max| canary > *max).map(|max| format!("above {max}"));
         let below = self.min.filter(|min| canary < *min).map(|min| format!("below {min}"));
         Ok(above.or(below).map(|limit| format!("{} is {canary}, {limit}", self.name)))
     }
 }
 
 /// Describes the first limit that the canary exceeds, given the width of each confidence interval.
-fn regression(spec: &AnalysisSpec, canary: &TrackSample, stable: &TrackSample, z_canary: f64, z_stable: f64) -> Option<String> {
+fn regression(
+    spec: &AnalysisSpec,
+    canary: &TrackSample,
+    stable: &TrackSample,
+    z_canary: f64,
+    z_stable: f64,
+) -> Option<String> {
     let (total, stable_total) = (canary.requests(), stable.requests());
     let exceeds = |count, stable_count, tolerance: f64| {
         wilson(count, total, -z_canary) > wilson(stable_count, stable_total, z_stable) + tolerance
     };
     let describe = |count, stable_count, what: &str| {
-        format!("{count} of the canary's {total} requests {what}, and {stable_count} of the stable version's {stable_total}")
+        format!(
+            "{count} of the canary's {total} requests {what}, and {stable_count} of the stable version's {stable_total}"
+        )
     };
     if exceeds(canary.errors, stable.errors, spec.max_error_increase / 100.0) {
         return Some(describe(canary.errors, stable.errors, "failed"));
     }
     let slow_ms = stable.p95_ms().saturating_mul(spec.max_latency_ratio).max(SLOW_MS_MIN);
     // A bucket counts only if all its requests are slow. The gateway's bounds are at most 2.5 times apart.
-    let [slow, stable_slow] = [canary, stable].map(|sample| sample.slower_than((slow_ms / 2).saturating_mul(5) - 1));
-    (stable_total > 0 && exceeds(slow, stable_slow, SLOW_TOLERANCE)).then(|| describe(slow, stable_slow, &format!("took more than {slow_ms} ms")))
+    let [slow, stable_slow] =
+        [canary, stable].map(|sample| sample.slower_than((slow_ms / 2).saturating_mul(5) - 1));
+    (stable_total > 0 && exceeds(slow, stable_slow, SLOW_TOLERANCE))
+        .then(|| describe(slow, stable_slow, &format!("took more than {slow_ms} ms")))
 }
 
 /// A bound of the Wilson score interval (Wilson, 1927) of `count / total`: the upper one for a positive `z`. 0 without a sample.
@@ -245,13 +285,24 @@ mod tests {
         let (mut random, mut seen) = (ChaCha8Rng::seed_from_u64(seed), Observation::default());
         let mut step = StepAnalysis::new(String::new(), 0, second(0));
         for now in 1.. {
-            for (sample, count, (errors, latency_ms)) in [(&mut seen.canary, 20, canary(now)), (&mut seen.stable, 180, HEALTHY)] {
+            for (sample, count, (errors, latency_ms)) in
+                [(&mut seen.canary, 20, canary(now)), (&mut seen.stable, 180, HEALTHY)]
+            {
                 for _ in 0..count {
                     sample.errors += u64::from(random.random_bool(errors));
-                    *sample.latency_ms.entry(if random.random_bool(0.03) { 500 } else { latency_ms }).or_default() += 1;
+                    *sample
+                        .latency_ms
+                        .entry(if random.random_bool(0.03) { 500 } else { latency_ms })
+                        .or_default() += 1;
                 }
             }
-            match step.evaluate(&AnalysisSpec::default(), 30, seen.clone(), &TrackSample::default(), second(now)) {
+            match step.evaluate(
+                &AnalysisSpec::default(),
+                30,
+                seen.clone(),
+                &TrackSample::default(),
+                second(now),
+            ) {
                 Decision::Pass if now < earliest => step.is_passed = true,
                 Decision::Wait(_) => {}
                 decision => return (now, decision),
@@ -269,9 +320,14 @@ mod tests {
 
     #[test]
     fn failing_or_slow_canary_is_rolled_back_quickly() {
-        for (seed, (behavior, cause)) in (0..100).zip([((0.2, 25), "failed"), ((0.005, 500), "took more than")].into_iter().cycle()) {
+        for (seed, (behavior, cause)) in
+            (0..100).zip([((0.2, 25), "failed"), ((0.005, 500), "took more than")].into_iter().cycle())
+        {
             let (at, decision) = simulate(seed, 0, |_| behavior);
-            assert!(at <= 12 && matches!(&decision, Decision::Fail(reason) if reason.contains(cause)), "{at} {decision:?}");
+            assert!(
+                at <= 12 && matches!(&decision, Decision::Fail(reason) if reason.contains(cause)),
+                "{at} {decision:?}"
+            );
         }
     }
 
@@ -283,7 +339,8 @@ mod tests {
 
     #[test]
     fn missing_data_never_passes() {
-        let check = MetricCheck { name: "declines".to_owned(), max_ratio: Some(2.0), ..MetricCheck::default() };
+        let check =
+            MetricCheck { name: "declines".to_owned(), max_ratio: Some(2.0), ..MetricCheck::default() };
         let spec = AnalysisSpec { checks: vec![check], ..AnalysisSpec::default() };
         for (requests, values, expected) in [
             (100, [Some(2.0), Some(1.0)], ""),
@@ -296,8 +353,12 @@ mod tests {
             let canary = TrackSample { errors: 0, latency_ms: [(25, requests)].into() };
             let seen = Observation { canary, checks: vec![values], ..Observation::default() };
             let mut step = StepAnalysis::new(String::new(), 0, second(0));
-            match [1, 700].map(|now| step.evaluate(&spec, 0, seen.clone(), &TrackSample::default(), second(now))) {
-                [Decision::Wait(_), Decision::Fail(reason)] => assert!(!expected.is_empty() && reason.starts_with(expected), "{reason}"),
+            match [1, 700]
+                .map(|now| step.evaluate(&spec, 0, seen.clone(), &TrackSample::default(), second(now)))
+            {
+                [Decision::Wait(_), Decision::Fail(reason)] => {
+                    assert!(!expected.is_empty() && reason.starts_with(expected), "{reason}");
+                }
                 decisions => assert_eq!((decisions, expected), ([Decision::Pass, Decision::Pass], "")),
             }
         }

@@ -62,9 +62,25 @@ mod tests {
     #[test]
     fn covers_thirty_days() {
         let day = |day: i64| Timestamp::from_second(day * 86_400).unwrap();
-        let all = [(0, Some(999), Some(999)), (20, Some(30), None), (21, None, Some(8)), (22, Some(10), None), (23, Some(20), Some(8))]
-            .map(|(at, lead_time_s, recovery_s)| Deployment { release: String::new(), at: day(at), lead_time_s, recovery_s });
-        let expected = DeliveryMetrics { deployments: 3, lead_time_s: Some(20), failure_percent: Some(50), recovery_s: Some(8) };
+        let all = [
+            (0, Some(999), Some(999)),
+            (20, Some(30), None),
+            (21, None, Some(8)),
+            (22, Some(10), None),
+            (23, Some(20), Some(8)),
+        ]
+        .map(|(at, lead_time_s, recovery_s)| Deployment {
+            release: String::new(),
+            at: day(at),
+            lead_time_s,
+            recovery_s,
+        });
+        let expected = DeliveryMetrics {
+            deployments: 3,
+            lead_time_s: Some(20),
+            failure_percent: Some(50),
+            recovery_s: Some(8),
+        };
         assert_eq!(DeliveryMetrics::of(&all, day(40)), expected);
         assert_eq!(DeliveryMetrics::of(&all, day(99)).failure_percent, None);
     }

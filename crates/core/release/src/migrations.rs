@@ -22,7 +22,10 @@ pub fn check_compatible(release: &[Migration], stored: &[Migration]) -> Result<(
     let known = release.last().map_or(0, |it| it.version);
     match stored.iter().find(|it| it.version > known && it.is_contract()) {
         None => Ok(()),
-        Some(contract) => Err(format!("the release predates the contract migration {}; fix the fault in a new release", contract.version)),
+        Some(contract) => Err(format!(
+            "the release predates the contract migration {}; fix the fault in a new release",
+            contract.version
+        )),
     }
 }
 
@@ -38,7 +41,9 @@ mod tests {
 
     #[test]
     fn contracts_wait_and_forbid_older_releases() {
-        for (kinds, applied, expected) in [("ee", 0, Some(2)), ("eecc", 1, Some(2)), ("ece", 1, None), ("ece", 2, Some(3))] {
+        for (kinds, applied, expected) in
+            [("ee", 0, Some(2)), ("eecc", 1, Some(2)), ("ece", 1, None), ("ece", 2, Some(3))]
+        {
             assert_eq!(expand_count(&migrations(kinds), applied).ok(), expected, "{kinds}");
         }
         assert!(check_compatible(&migrations("ec"), &migrations("ece")).is_ok());

@@ -165,7 +165,9 @@ impl PipelineSpec {
     /// A stage with the one before it. The error lists the stages.
     pub fn stage(&self, name: &str) -> Result<(&Stage, Option<&Stage>), String> {
         let index = self.stages.iter().position(|stage| stage.name == name);
-        let index = index.ok_or_else(|| format!("there is no stage {name}; use one of {}", join(self.stages.iter().map(|it| &it.name))))?;
+        let index = index.ok_or_else(|| {
+            format!("there is no stage {name}; use one of {}", join(self.stages.iter().map(|it| &it.name)))
+        })?;
         Ok((&self.stages[index], index.checked_sub(1).map(|previous| &self.stages[previous])))
     }
 }
@@ -187,32 +189,66 @@ impl Kind for PipelineSpec {
     fn validate(new: &Pipeline, _: Option<&Pipeline>, others: &ResourceSet, errors: &mut FieldErrors) {
         let Self { source, stages, cohorts } = &new.spec;
         errors.length("metadata.name", new.name().len(), 1..=NAME_LEN_MAX);
-        source.iter().for_each(|source| validate_source(source, errors));
+        if let Some(source) = source {
+            validate_source(source, errors);
+        }
         errors.length("spec.cohorts", cohorts.len(), 0..=LIST_MAX);
         for (name, cohort) in cohorts {
             let field = format!("spec.cohorts.{name}");
             let is_header = |name: &String| check_name(name).is_ok();
-            errors.require(cohort.header.is_some() != cohort.claim.is_some(), &field, "needs either header or claim");
-            errors.require(cohort.header.iter().all(is_header), &field, "a header's name consists of a-z, 0-9 and '-'");
+            errors.require(
+                cohort.header.is_some() != cohort.claim.is_some(),
+                &field,
+                "needs either header or claim",
+            );
+            errors.require(
+                cohort.header.iter().all(is_header),
+                &field,
+                "a header's name consists of a-z, 0-9 and '-'",
+            );
             errors.length(&format!("{field}.values"), cohort.values.len(), 1..=256);
         }
         errors.length("spec.stages", stages.len(), 1..=LIST_MAX);
         let (others, mut names, mut applications) = (others.list::<Self>(), BTreeSet::new(), BTreeSet::new());
         for (index, stage) in stages.iter().enumerate() {
             let field = |name: &str| format!("spec.stages[{index}].{name}");
-            errors.require(check_name(&stage.name).is_ok() && names.insert(&stage.name), &field("name"), "must be a unique name");
-            let owner = others.iter().find(|other| other.spec.stages.iter().any(|it| it.application == stage.application));
-            let owner = owner.map(Pipeline::name).or_else(|| (!applications.insert(&stage.application)).then(|| new.name()));
-            errors.check(&field("application"), owner.map_or(Ok(()), |owner| Err(format!("belongs to another stage of {owner}"))));
-            let is_path = |path: &String| path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic());
-            errors.require(stage.verify.len() <= LIST_MAX && stage.verify.iter().all(is_path), &field("verify"), "must be up to 16 URL paths");
+            errors.require(
+                check_name(&stage.name).is_ok() && names.insert(&stage.name),
+                &field("name"),
+                "must be a unique name",
+            );
+            let owner = others
+                .iter()
+                .find(|other| other.spec.stages.iter().any(|it| it.application == stage.application));
+            let owner = owner
+                .map(Pipeline::name)
+                .or_else(|| (!applications.insert(&stage.application)).then(|| new.name()));
+            errors.check(
+                &field("application"),
+                owner.map_or(Ok(()), |owner| Err(format!("belongs to another stage of {owner}"))),
+            );
+            let is_path =
+                |path: &String| path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic());
+            errors.require(
+                stage.verify.len() <= LIST_MAX && stage.verify.iter().all(is_path),
+                &field("verify"),
+                "must be up to 16 URL paths",
+            );
             errors.nested(&field("analysis"), stage.analysis.validate());
             errors.length(&field("steps"), stage.steps.len(), 0..=LIST_MAX);
             for (index, step) in stage.steps.iter().enumerate() {
                 let field = field(&format!("steps[{index}]"));
                 errors.range(&format!("{field}.percent"), step.percent, 0..=100);
-                errors.require(step.has_customers() || step.pause, &field, "needs cohorts, units, percent or pause");
-                errors.require(step.cohorts.iter().all(|it| cohorts.contains_key(it)), &format!("{field}.cohorts"), "must be in spec.cohorts");
+                errors.require(
+                    step.has_customers() || step.pause,
+                    &field,
+                    "needs cohorts, units, percent or pause",
+                );
+                errors.require(
+                    step.cohorts.iter().all(|it| cohorts.contains_key(it)),
+                    &format!("{field}.cohorts"),
+                    "must be in spec.cohorts",
+                );
             }
         }
     }
@@ -223,18 +259,37 @@ impl Kind for PipelineSpec {
     }
 }
 
-fn validate_source(GitSource { url, branch, directory, poll_s, status_url }: &GitSource, errors: &mut FieldErrors) {
-    let is_word = |text: &str| (1..=512).contains(&text.len()) && !text.starts_with('-') && text.bytes().all(|it| it.is_ascii_graphic());
+fn validate_source(
+    GitSource { url, branch, directory, poll_s, status_url }: &GitSource,
+    errors: &mut FieldErrors,
+) {
+    let is_word = |text: &str| {
+        (1..=512).contains(&text.len())
+            && !text.starts_with('-')
+            && text.bytes().all(|it| it.is_ascii_graphic())
+    };
     let origin = |url: &str| url.splitn(4, '/').take(3).collect::<Vec<_>>().join("/");
     errors.require(is_word(url), "spec.source.url", "must be a Git URL");
     let message = format!("must not contain credentials; store the secret {GIT_TOKEN} instead");
     errors.require(!(url.starts_with("http") && origin(url).contains('@')), "spec.source.url", message);
-    errors.require(is_word(branch) && !branch.contains(['*', '?', '[', ':']), "spec.source.branch", "must be the name of a branch");
-    errors.require(directory.as_deref().is_none_or(is_inside), "spec.source.directory", "must be a relative path");
+    errors.require(
+        is_word(branch) && !branch.contains(['*', '?', '[', ':']),
+        "spec.source.branch",
+        "must be the name of a branch",
+    );
+    errors.require(
+        directory.as_deref().is_none_or(is_inside),
+        "spec.source.directory",
+        "must be a relative path",
+    );
     errors.range("spec.source.poll_s", poll_s.unwrap_or(1), 1..=86_400);
     if let Some(status_url) = status_url {
         errors.check("spec.source.status_url", check_url(status_url));
-        errors.require(origin(status_url) == origin(url), "spec.source.status_url", "must be on the server of spec.source.url");
+        errors.require(
+            origin(status_url) == origin(url),
+            "spec.source.status_url",
+            "must be on the server of spec.source.url",
+        );
     }
 }
 

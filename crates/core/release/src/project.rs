@@ -103,8 +103,11 @@ pub fn is_inside(path: &str) -> bool {
 impl Project {
     /// Parses and validates the file. The error has the line, if it is known, and the cause.
     pub fn parse(text: &str) -> Result<Self, (Option<usize>, String)> {
-        let project: Self = serde_saphyr::from_str_with_options(text, serde_saphyr::options! { with_snippet: false })
-            .map_err(|error| (error.location().and_then(|it| usize::try_from(it.line()).ok()), error.to_string()))?;
+        let project: Self =
+            serde_saphyr::from_str_with_options(text, serde_saphyr::options! { with_snippet: false })
+                .map_err(|error| {
+                    (error.location().and_then(|it| usize::try_from(it.line()).ok()), error.to_string())
+                })?;
         project.validate().map_err(|cause| (None, cause))?;
         Ok(project)
     }
@@ -117,12 +120,16 @@ impl Project {
             return Err(format!("{path:?} is not a relative path without `.` and `..`"));
         }
         let mut names = BTreeSet::from(BUILT_IN_STEPS);
-        if let Some(step) = steps.iter().find(|step| check_name(&step.name).is_err() || !names.insert(&step.name)) {
+        if let Some(step) =
+            steps.iter().find(|step| check_name(&step.name).is_err() || !names.insert(&step.name))
+        {
             return Err(format!("pipeline.steps: {:?} is not a unique name of a-z, 0-9 and '-'", step.name));
         }
         let seconds = steps.iter().fold(0_u64, |sum, step| sum.saturating_add(step.timeout_s));
         if steps.len() > STEPS_MAX || seconds > RUN_SECONDS_MAX {
-            return Err(format!("pipeline.steps: at most {STEPS_MAX} are allowed, whose timeouts add up to 6 hours"));
+            return Err(format!(
+                "pipeline.steps: at most {STEPS_MAX} are allowed, whose timeouts add up to 6 hours"
+            ));
         }
         if self.command.is_empty() { Err("command: must not be empty".to_owned()) } else { Ok(()) }
     }
@@ -153,7 +160,12 @@ impl Project {
         }));
         parts.extend(self.instances.map(|count| json!({"instances": count})));
         parts.extend(self.data_centers.as_ref().map(|all| json!({"data_centers": all})));
-        parts.iter().filter_map(Value::as_object).flatten().map(|(name, value)| (name.clone(), value.clone())).collect()
+        parts
+            .iter()
+            .filter_map(Value::as_object)
+            .flatten()
+            .map(|(name, value)| (name.clone(), value.clone()))
+            .collect()
     }
 }
 
@@ -172,7 +184,8 @@ pub fn with_fields(mut spec: Value, fields: &Map<String, Value>) -> Value {
 
 /// The first port of a new application; `None` if all are taken.
 pub fn free_port(applications: &[Application]) -> Option<u16> {
-    let is_free = |port: &u16| applications.iter().all(|other| other.spec.port.abs_diff(*port) >= PORT_SPACING);
+    let is_free =
+        |port: &u16| applications.iter().all(|other| other.spec.port.abs_diff(*port) >= PORT_SPACING);
     PORTS.step_by(PORT_SPACING.into()).find(is_free)
 }
 

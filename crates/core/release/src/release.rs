@@ -108,7 +108,10 @@ pub enum StageOutcome {
 impl ReleaseSpec {
     /// How an application's spec refers to it.
     pub fn to_ref(&self) -> ReleaseRef {
-        ReleaseRef { name: format!("{}-{}", self.pipeline, self.number), package_sha256: self.package_sha256.clone() }
+        ReleaseRef {
+            name: format!("{}-{}", self.pipeline, self.number),
+            package_sha256: self.package_sha256.clone(),
+        }
     }
 }
 
@@ -129,8 +132,11 @@ impl Kind for ReleaseSpec {
 
     const KIND: &'static str = "Release";
     const PLURAL: &'static str = "releases";
-    const COLUMNS: &'static [(&'static str, &'static str)] =
-        &[("Commit", "/spec/provenance/commit"), ("Tests", "/spec/tests/passed"), ("Findings", "/spec/findings")];
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Commit", "/spec/provenance/commit"),
+        ("Tests", "/spec/tests/passed"),
+        ("Findings", "/spec/findings"),
+    ];
     const ACCESS: AccessClass = AccessClass::Platform;
     const WRITABLE: bool = false;
 
@@ -168,8 +174,14 @@ impl Kind for RegistrySpec {
 
     fn validate(new: &Object<Self>, _: Option<&Object<Self>>, _: &ResourceSet, errors: &mut FieldErrors) {
         errors.require(new.name() == REGISTRY_NAME, "metadata.name", format!("must be {REGISTRY_NAME}"));
-        let is_part = |part: &str| !part.is_empty() && part.bytes().all(|it| it.is_ascii_alphanumeric() || b".:_-".contains(&it));
-        errors.require(new.spec.prefix.split('/').all(is_part), "spec.prefix", "must be like registry.example/dujiang");
+        let is_part = |part: &str| {
+            !part.is_empty() && part.bytes().all(|it| it.is_ascii_alphanumeric() || b".:_-".contains(&it))
+        };
+        errors.require(
+            new.spec.prefix.split('/').all(is_part),
+            "spec.prefix",
+            "must be like registry.example/dujiang",
+        );
     }
 }
 
@@ -193,7 +205,8 @@ pub struct FreezeWindowSpec {
 impl FreezeWindowSpec {
     /// Whether it applies to a pipeline at some time.
     pub fn covers(&self, pipeline: &str, at: Timestamp) -> bool {
-        (self.from..self.until).contains(&at) && (self.pipelines.is_empty() || self.pipelines.iter().any(|it| it == pipeline))
+        (self.from..self.until).contains(&at)
+            && (self.pipelines.is_empty() || self.pipelines.iter().any(|it| it == pipeline))
     }
 }
 
@@ -202,7 +215,8 @@ impl Kind for FreezeWindowSpec {
 
     const KIND: &'static str = "FreezeWindow";
     const PLURAL: &'static str = "freezewindows";
-    const COLUMNS: &'static [(&'static str, &'static str)] = &[("From", "/spec/from"), ("Until", "/spec/until"), ("Reason", "/spec/reason")];
+    const COLUMNS: &'static [(&'static str, &'static str)] =
+        &[("From", "/spec/from"), ("Until", "/spec/until"), ("Reason", "/spec/reason")];
     const ACCESS: AccessClass = AccessClass::Platform;
 
     fn initial_status(&self, _: Timestamp) -> Empty {

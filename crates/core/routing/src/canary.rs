@@ -30,8 +30,12 @@ pub struct Customer {
 impl Customer {
     /// Reads the value of a `baggage` header.
     pub fn from_baggage(baggage: &str) -> Option<Self> {
-        let mut parts = baggage.split(',').find_map(|member| member.trim().strip_prefix(BAGGAGE_KEY))?.split('.');
-        Some(Self { slot: Slot::new(parts.next()?.parse().ok()?)?, cohorts: parts.map(str::to_owned).collect() })
+        let mut parts =
+            baggage.split(',').find_map(|member| member.trim().strip_prefix(BAGGAGE_KEY))?.split('.');
+        Some(Self {
+            slot: Slot::new(parts.next()?.parse().ok()?)?,
+            cohorts: parts.map(str::to_owned).collect(),
+        })
     }
 }
 
@@ -63,16 +67,21 @@ impl CompiledTable {
         });
         for other in self.canaries.iter().map(|index| &self.applications[*index]) {
             let mut cohorts = other.canary.iter().flat_map(|traffic| &traffic.cohorts);
-            if !customer.cohorts.iter().any(|it| it == other.id.as_str()) && cohorts.any(|it| is_member(it, text)) {
+            if !customer.cohorts.iter().any(|it| it == other.id.as_str())
+                && cohorts.any(|it| is_member(it, text))
+            {
                 customer.cohorts.push(other.id.to_string());
             }
         }
-        let is_selected = application.and_then(|it| Some((it, it.canary.as_ref()?))).is_some_and(|(application, traffic)| {
-            let position = u32::from(key.unwrap_or(customer.slot).get()) * SLOT_MULTIPLIER % u32::from(SLOT_COUNT);
-            position * 100 < u32::from(traffic.percent) * u32::from(SLOT_COUNT)
-                || matches!(target, Target::Unit(unit) if traffic.units.contains(&self.units[unit].unit))
-                || customer.cohorts.iter().any(|it| it == application.id.as_str())
-        });
+        let is_selected = application.and_then(|it| Some((it, it.canary.as_ref()?))).is_some_and(
+            |(application, traffic)| {
+                let position =
+                    u32::from(key.unwrap_or(customer.slot).get()) * SLOT_MULTIPLIER % u32::from(SLOT_COUNT);
+                position * 100 < u32::from(traffic.percent) * u32::from(SLOT_COUNT)
+                    || matches!(target, Target::Unit(unit) if traffic.units.contains(&self.units[unit].unit))
+                    || customer.cohorts.iter().any(|it| it == application.id.as_str())
+            },
+        );
         (customer, is_selected)
     }
 }
@@ -83,7 +92,12 @@ fn is_member<'h>(cohort: &Cohort, header: impl Fn(&str) -> Option<&'h [u8]>) -> 
         let claims: Value = serde_json::from_slice(&BASE64URL_NOPAD.decode(payload).ok()?).ok()?;
         Some(claims.get(name)?.as_str()?.as_bytes().to_vec())
     };
-    let value = cohort.header.as_deref().and_then(&header).map(<[u8]>::to_vec).or_else(|| claim(cohort.claim.as_deref()?));
+    let value = cohort
+        .header
+        .as_deref()
+        .and_then(&header)
+        .map(<[u8]>::to_vec)
+        .or_else(|| claim(cohort.claim.as_deref()?));
     value.is_some_and(|value| cohort.values.iter().any(|it| it.as_bytes() == value))
 }
 
@@ -96,15 +110,23 @@ mod tests {
     /// The application `front` has no routing key, and `shop` has one and a canary.
     fn table(percent: u8, units: &[&str], cohorts: &Value) -> CompiledTable {
         let unit = |name, slots| json!({"unit": name, "application": "shop", "epoch": 1, "home": "a", "mode": "forward", "slots": [slots]});
-        let keyed = json!({"prefix": "/orders/", "key": {"in": "segment", "form": {"numeric": {"length": 6}}}});
+        let keyed =
+            json!({"prefix": "/orders/", "key": {"in": "segment", "form": {"numeric": {"length": 6}}}});
         let canary = json!({"instances": {}, "traffic": {"window": 1, "percent": percent, "units": units, "cohorts": cohorts}});
         let table = json!({"version": 1, "mesh": {}, "units": [unit("low", "0-999"), unit("high", "1000-16383")], "applications": {
             "front": {"routes": [{"prefix": "/front"}]}, "shop": {"routes": [keyed, {"prefix": "/"}], "canary": canary}}});
         CompiledTable::new(&serde_json::from_value(table).unwrap(), &"a".parse().unwrap())
     }
 
-    fn select(table: &CompiledTable, path: &str, (name, value): (&str, &str), inherited: Option<Customer>) -> (Customer, bool) {
-        let header = |wanted: &str| if wanted == name { HeaderText::One(value.as_bytes()) } else { HeaderText::Absent };
+    fn select(
+        table: &CompiledTable,
+        path: &str,
+        (name, value): (&str, &str),
+        inherited: Option<Customer>,
+    ) -> (Customer, bool) {
+        let header = |wanted: &str| {
+            if wanted == name { HeaderText::One(value.as_bytes()) } else { HeaderText::Absent }
+        };
         table.select_canary((table.target(None, path, header).unwrap(), path), header, inherited, b"address")
     }
 
@@ -112,19 +134,27 @@ mod tests {
     fn percentage_grows_and_spans_units() {
         let selected = |percent| -> Vec<u16> {
             let table = table(percent, &[], &json!([]));
-            (0..SLOT_COUNT).filter(|slot| select(&table, &format!("/orders/{slot:05}0"), ("", ""), None).1).collect()
+            (0..SLOT_COUNT)
+                .filter(|slot| select(&table, &format!("/orders/{slot:05}0"), ("", ""), None).1)
+                .collect()
         };
         let (few, more) = (selected(10), selected(25));
-        assert_eq!([selected(0).len(), few.len(), more.len(), selected(100).len()], [0, 1_639, 4_096, 16_384]);
+        assert_eq!(
+            [selected(0).len(), few.len(), more.len(), selected(100).len()],
+            [0, 1_639, 4_096, 16_384]
+        );
         assert!(few.iter().all(|slot| more.binary_search(slot).is_ok()));
         assert!((90..=110).contains(&few.iter().filter(|slot| **slot < 1_000).count()));
     }
 
     #[test]
     fn selects_units_and_cohorts() {
-        let cohorts = json!([{"header": "x-staff", "values": ["1"]}, {"claim": "member", "values": ["0001"]}]);
+        let cohorts =
+            json!([{"header": "x-staff", "values": ["1"]}, {"claim": "member", "values": ["0001"]}]);
         let table = table(0, &["low"], &cohorts);
-        let token = |member| format!("Bearer x.{}.x", BASE64URL_NOPAD.encode(json!({"member": member}).to_string().as_bytes()));
+        let token = |member| {
+            format!("Bearer x.{}.x", BASE64URL_NOPAD.encode(json!({"member": member}).to_string().as_bytes()))
+        };
         for (path, header, expected) in [
             ("/orders/009990", ("", ""), true),
             ("/orders/010000", ("", ""), false),
@@ -145,7 +175,10 @@ mod tests {
         for id in (0..100).map(|id| id.to_string()) {
             let (customer, _) = select(&table, "/front", (HEADER_CUSTOMER, &id), None);
             let inherited = Customer::from_baggage(&format!("a=b, {customer}"));
-            assert_eq!(select(&table, "/", ("", ""), inherited), select(&table, "/", (HEADER_CUSTOMER, &id), None));
+            assert_eq!(
+                select(&table, "/", ("", ""), inherited),
+                select(&table, "/", (HEADER_CUSTOMER, &id), None)
+            );
         }
     }
 }

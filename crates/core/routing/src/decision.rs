@@ -110,7 +110,12 @@ impl CompiledApplication {
             id: id.clone(),
             instances: route.instances.get(host).cloned().unwrap_or_default(),
             canary: route.canary.as_ref().map(|canary| canary.traffic.clone()),
-            canary_instances: route.canary.as_ref().and_then(|it| it.instances.get(host)).cloned().unwrap_or_default(),
+            canary_instances: route
+                .canary
+                .as_ref()
+                .and_then(|it| it.instances.get(host))
+                .cloned()
+                .unwrap_or_default(),
             fallbacks: others(true).chain(others(false)).collect(),
             grants: route.grants.clone(),
             has_sidecars: route.has_sidecars,
@@ -221,7 +226,8 @@ impl CompiledTable {
             hostnames.extend(route.api_hostnames.iter().map(|name| (name.clone(), (index, true))));
         }
         let (backends, revoked) = (table.backends.clone(), table.revoked.clone());
-        let canaries = (0..applications.len()).filter(|index| applications[*index].canary.is_some()).collect();
+        let canaries =
+            (0..applications.len()).filter(|index| applications[*index].canary.is_some()).collect();
         Self { version: table.version, units, applications, backends, canaries, revoked, hostnames }
     }
 
@@ -282,7 +288,9 @@ impl CompiledTable {
         })?;
         match key_slot(rule, path, header)? {
             Some(slot) => self.unit_of(application, slot).map(Target::Unit),
-            None => Ok(self.applications[application].only_unit.map_or(Target::Application(application), Target::Unit)),
+            None => Ok(self.applications[application]
+                .only_unit
+                .map_or(Target::Application(application), Target::Unit)),
         }
     }
 
@@ -330,7 +338,11 @@ impl CompiledTable {
     }
 }
 
-fn key_slot<'h>(rule: &RouteRule, path: &str, header: impl FnOnce(&str) -> HeaderText<'h>) -> Result<Option<Slot>, Rejection> {
+fn key_slot<'h>(
+    rule: &RouteRule,
+    path: &str,
+    header: impl FnOnce(&str) -> HeaderText<'h>,
+) -> Result<Option<Slot>, Rejection> {
     let (form, key) = match &rule.key {
         KeySource::None => return Ok(None),
         KeySource::Segment { form } => (*form, segment_key(&path[rule.prefix.len()..])?),

@@ -159,7 +159,9 @@ pub(crate) fn is_irreversible(status: &OperationStatus) -> bool {
 
 fn is_runnable<S>(steps: &[Step<S>], status: &OperationStatus) -> bool {
     matches!(status.state, OperationState::Pending | OperationState::Running)
-        && (!status.paused || status.abort.is_some() || position(steps, status).is_some_and(|index| steps[index].runs_while_paused))
+        && (!status.paused
+            || status.abort.is_some()
+            || position(steps, status).is_some_and(|index| steps[index].runs_while_paused))
 }
 
 fn position<S>(steps: &[Step<S>], status: &OperationStatus) -> Option<usize> {

@@ -25,7 +25,12 @@ type Shared = State<Arc<Builds>>;
 type Run = Path<(AppId, OperationId)>;
 
 pub(crate) fn router<S>(options: &Options) -> Router<S> {
-    let builds = Builds::new(options.dir().join("builds"), options.data.clone(), options.program.clone(), options.env());
+    let builds = Builds::new(
+        options.dir().join("builds"),
+        options.data.clone(),
+        options.program.clone(),
+        options.env(),
+    );
     Router::new()
         .route("/v1/builds/{pipeline}", post(resolve))
         .route("/v1/builds/{pipeline}/{run}", get(progress).put(start).delete(cancel))
@@ -39,16 +44,26 @@ fn failed(error: &io::Error) -> Response {
     problem_response(&Problem::new(Code::EngineFailed, error.to_string()))
 }
 
-async fn blocking<T: Serialize + Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> Response {
+async fn blocking<T: Serialize + Send + 'static>(
+    work: impl FnOnce() -> io::Result<T> + Send + 'static,
+) -> Response {
     let result = tokio::task::spawn_blocking(work).await.map_err(io::Error::from).flatten();
     result.map_or_else(|error| failed(&error), |value| Json(value).into_response())
 }
 
-async fn resolve(State(builds): Shared, Path(pipeline): Path<AppId>, Json(repository): Json<Repository>) -> Response {
+async fn resolve(
+    State(builds): Shared,
+    Path(pipeline): Path<AppId>,
+    Json(repository): Json<Repository>,
+) -> Response {
     blocking(move || builds.resolve(&pipeline, repository)).await
 }
 
-async fn start(State(builds): Shared, Path((pipeline, run)): Run, Json(request): Json<BuildRequest>) -> Response {
+async fn start(
+    State(builds): Shared,
+    Path((pipeline, run)): Run,
+    Json(request): Json<BuildRequest>,
+) -> Response {
     blocking(move || builds.start(&pipeline, &run, request)).await
 }
 
@@ -64,11 +79,17 @@ async fn cancel(State(builds): Shared, Path((_, run)): Run) -> Response {
     .await
 }
 
-async fn log(State(builds): Shared, Path((pipeline, run, offset)): Path<(AppId, OperationId, u64)>) -> Response {
+async fn log(
+    State(builds): Shared,
+    Path((pipeline, run, offset)): Path<(AppId, OperationId, u64)>,
+) -> Response {
     blocking(move || builds.log(&pipeline, &run, offset)).await
 }
 
 async fn package(State(builds): Shared, Path((pipeline, run)): Run) -> Response {
     let file = tokio::fs::File::open(builds.package(&pipeline, &run)).await;
-    file.map_or_else(|error| failed(&error), |file| Body::from_stream(ReaderStream::with_capacity(file, CHUNK_BYTES)).into_response())
+    file.map_or_else(
+        |error| failed(&error),
+        |file| Body::from_stream(ReaderStream::with_capacity(file, CHUNK_BYTES)).into_response(),
+    )
 }

@@ -40,7 +40,12 @@ pub(crate) struct Instances {
 }
 
 impl Instances {
-    pub(crate) fn new(options: Options, client: reqwest::Client, keys: watch::Receiver<JwksCache>, releases: Releases) -> Self {
+    pub(crate) fn new(
+        options: Options,
+        client: reqwest::Client,
+        keys: watch::Receiver<JwksCache>,
+        releases: Releases,
+    ) -> Self {
         Self {
             options,
             system: ProcessSet::new(client.clone()),

@@ -221,7 +221,11 @@ impl DesiredState {
         let flags = connection_flags(&[("identity", IDENTITY_FILE), ("bindings", BINDINGS_FILE)]);
         let command =
             [&["dujiang", "sidecar", "--data=/nonexistent"].map(str::to_owned)[..], &flags].concat();
-        let template = InstanceTemplate { probe: template.probe.clone(), metrics: template.metrics.clone(), ..InstanceTemplate::default() };
+        let template = InstanceTemplate {
+            probe: template.probe.clone(),
+            metrics: template.metrics.clone(),
+            ..InstanceTemplate::default()
+        };
         let mut container = container("sidecar", &self.cluster.sidecar_image, SIDECAR_UID, &command);
         container["restartPolicy"] = "Always".into();
         container["startupProbe"] =

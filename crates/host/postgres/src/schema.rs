@@ -122,7 +122,13 @@ impl Replica {
         if migration.is_transactional() {
             // A DO block rejects transaction control, which would apply the migration in part.
             let block = literal(&format!("BEGIN EXECUTE {}; END", literal(&migration.sql)));
-            session.rows_within(MIGRATION_TIMEOUT, "apply the migration", &format!("DO {block}; SET CONSTRAINTS ALL IMMEDIATE")).await?;
+            session
+                .rows_within(
+                    MIGRATION_TIMEOUT,
+                    "apply the migration",
+                    &format!("DO {block}; SET CONSTRAINTS ALL IMMEDIATE"),
+                )
+                .await?;
         } else {
             self.run_without_transaction(&session, &migration.sql).await?;
             session.rows_within(MIGRATION_TIMEOUT, "record the migration", &begin).await?;
@@ -142,7 +148,11 @@ impl Replica {
         let invalid = "SELECT indexrelid::regclass FROM pg_index JOIN pg_class ON oid = indexrelid
             WHERE NOT indisvalid AND relkind = 'i' AND pg_has_role(relowner, 'USAGE')";
         let rows = session.rows("list invalid indexes", invalid).await?;
-        let drops: Vec<String> = rows.iter().filter_map(|row| field::<String>(row, 0)).map(|index| format!("DROP INDEX CONCURRENTLY {index}")).collect();
+        let drops: Vec<String> = rows
+            .iter()
+            .filter_map(|row| field::<String>(row, 0))
+            .map(|index| format!("DROP INDEX CONCURRENTLY {index}"))
+            .collect();
         for statement in drops.iter().map(String::as_str).chain([sql]) {
             session.rows_within(MIGRATION_TIMEOUT, "apply the migration", statement).await?;
         }

@@ -50,14 +50,23 @@ impl Builds {
     }
 
     fn prepare(&self, pipeline: &AppId, task: Task) -> io::Result<(Command, Job)> {
-        let (dir, is_sandboxed, mut command) = (self.dir.join(pipeline.as_str()), sandbox::is_available(), sandbox::command());
+        let (dir, is_sandboxed, mut command) =
+            (self.dir.join(pipeline.as_str()), sandbox::is_available(), sandbox::command());
         fs::create_dir_all(&dir)?;
         if is_sandboxed {
             sandbox::enter_namespaces(&mut command, &self.data, &dir, &dir);
         }
-        command.args(["--no-new-privs", "--"]).arg(&self.program).arg("runner").arg("--data").arg(&self.data).envs(&self.env).current_dir(&dir);
+        command
+            .args(["--no-new-privs", "--"])
+            .arg(&self.program)
+            .arg("runner")
+            .arg("--data")
+            .arg(&self.data)
+            .envs(&self.env)
+            .current_dir(&dir);
         command.process_group(0).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
-        let uid = UID_BASE + pipeline.as_str().bytes().fold(0, |hash, byte| (hash * 131 + u32::from(byte)) % UID_COUNT);
+        let uid = UID_BASE
+            + pipeline.as_str().bytes().fold(0, |hash, byte| (hash * 131 + u32::from(byte)) % UID_COUNT);
         Ok((command, Job { uid, is_sandboxed, dir, task }))
     }
 
@@ -70,7 +79,10 @@ impl Builds {
     /// Starts a run unless it has been started before. Returns `false` if it must wait for others.
     pub fn start(&self, pipeline: &AppId, run: &OperationId, request: BuildRequest) -> io::Result<bool> {
         let (dir, mut running) = (self.run_dir(pipeline, run), lock(&self.running));
-        if dir.exists() || running.len() >= CONCURRENT_MAX || running.values().any(|(other, _)| other == pipeline) {
+        if dir.exists()
+            || running.len() >= CONCURRENT_MAX
+            || running.values().any(|(other, _)| other == pipeline)
+        {
             return Ok(dir.exists());
         }
         let (command, job) = self.prepare(pipeline, Task::Build(dir.clone(), Box::new(request)))?;
@@ -95,9 +107,11 @@ impl Builds {
     pub fn progress(&self, pipeline: &AppId, run: &OperationId) -> io::Result<BuildProgress> {
         let (dir, is_running) = (self.run_dir(pipeline, run), lock(&self.running).contains_key(run));
         let lines = files::if_exists(fs::read_to_string(dir.join(PROGRESS_FILE)))?.unwrap_or_default();
-        let mut progress: BuildProgress = lines.lines().rev().find_map(|line| serde_json::from_str(line).ok()).unwrap_or_default();
+        let mut progress: BuildProgress =
+            lines.lines().rev().find_map(|line| serde_json::from_str(line).ok()).unwrap_or_default();
         if !is_running && !progress.is_packaged {
-            let cause = fs::read_to_string(dir.join("error")).unwrap_or_else(|_| "its host or agent has restarted".to_owned());
+            let cause = fs::read_to_string(dir.join("error"))
+                .unwrap_or_else(|_| "its host or agent has restarted".to_owned());
             progress.error.get_or_insert(format!("the run was interrupted: {cause}; start another"));
         }
         Ok(progress)
@@ -111,7 +125,10 @@ impl Builds {
             file.take(LOG_PART_BYTES).read_to_end(&mut bytes)?;
         }
         bytes.truncate(bytes.iter().rposition(|byte| *byte == b'\n').map_or(0, |last| last + 1));
-        Ok(BuildLog { next: offset.saturating_add(bytes.len() as u64), text: String::from_utf8_lossy(&bytes).into_owned() })
+        Ok(BuildLog {
+            next: offset.saturating_add(bytes.len() as u64),
+            text: String::from_utf8_lossy(&bytes).into_owned(),
+        })
     }
 
     /// The path of a run's package, which exists until the pipeline's next run on this host.
@@ -138,7 +155,8 @@ fn spawn(mut command: Command, job: &Job) -> io::Result<Child> {
 /// Waits for a runner, and returns its output.
 fn finish(child: Child) -> io::Result<String> {
     let output = child.wait_with_output()?;
-    let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned());
+    let [stdout, stderr] =
+        [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).trim().to_owned());
     match stderr.trim_start_matches("error: ") {
         _ if output.status.success() => Ok(stdout),
         "" => Err(io::Error::other(format!("the runner ended with {}", output.status))),

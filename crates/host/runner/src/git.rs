@@ -20,8 +20,12 @@ const FETCH_TIMEOUT: Duration = Duration::from_secs(600);
 fn authenticate(command: &mut Command, repository: &Repository) {
     command.env("GIT_ALLOW_PROTOCOL", "file:git:http:https:ssh").env("GIT_TERMINAL_PROMPT", "0");
     if let Some(token) = &repository.token {
-        let header = format!("Authorization: Basic {}", BASE64.encode(format!("dujiang:{}", token.0).as_bytes()));
-        command.env("GIT_CONFIG_COUNT", "1").env("GIT_CONFIG_KEY_0", "http.extraHeader").env("GIT_CONFIG_VALUE_0", header);
+        let header =
+            format!("Authorization: Basic {}", BASE64.encode(format!("dujiang:{}", token.0).as_bytes()));
+        command
+            .env("GIT_CONFIG_COUNT", "1")
+            .env("GIT_CONFIG_KEY_0", "http.extraHeader")
+            .env("GIT_CONFIG_VALUE_0", header);
     }
 }
 
@@ -37,14 +41,26 @@ fn output(command: &mut Command) -> Result<String, String> {
 pub(crate) fn resolve(command: impl Fn(&str) -> Command, repository: &Repository) -> Result<String, String> {
     let (source, mut git) = (&repository.source, command("timeout"));
     let reference = format!("refs/heads/{}", source.branch);
-    authenticate(git.args([RESOLVE_TIMEOUT_S, "git", "ls-remote", "--", &source.url, &reference]), repository);
+    authenticate(
+        git.args([RESOLVE_TIMEOUT_S, "git", "ls-remote", "--", &source.url, &reference]),
+        repository,
+    );
     let listing = output(&mut git).map_err(|cause| format!("cannot read {}: {cause}", source.url))?;
-    let head = listing.lines().filter_map(|line| line.split_once('\t')).find(|(commit, name)| *name == reference && is_commit(commit));
-    head.map(|(commit, _)| commit.to_owned()).ok_or_else(|| format!("{} has no branch {}", source.url, source.branch))
+    let head = listing
+        .lines()
+        .filter_map(|line| line.split_once('\t'))
+        .find(|(commit, name)| *name == reference && is_commit(commit));
+    head.map(|(commit, _)| commit.to_owned())
+        .ok_or_else(|| format!("{} has no branch {}", source.url, source.branch))
 }
 
 /// Checks a commit of the branch out into the commands' working directory.
-pub(crate) fn check_out(command: impl Fn(&str) -> Command, repository: &Repository, commit: &str, log: &Log) -> Result<(), String> {
+pub(crate) fn check_out(
+    command: impl Fn(&str) -> Command,
+    repository: &Repository,
+    commit: &str,
+    log: &Log,
+) -> Result<(), String> {
     let branch = format!("refs/heads/{}", repository.source.branch);
     // The branch may have advanced since the commit was resolved.
     let fetch = ["fetch", "-q", "--depth=100", "--", &repository.source.url, &branch];
@@ -61,7 +77,11 @@ pub fn commit_of(dir: &Path) -> Result<(Provenance, bool), String> {
     let git = |args: &[&str]| output(Command::new("git").current_dir(dir).args(args));
     let line = git(&["log", "-1", "--format=%H %ct"])?;
     let (commit, seconds) = line.trim().split_once(' ').unwrap_or_default();
-    let committed_at = seconds.parse().ok().and_then(|it| Timestamp::from_second(it).ok()).ok_or("the commit has no valid time")?;
+    let committed_at = seconds
+        .parse()
+        .ok()
+        .and_then(|it| Timestamp::from_second(it).ok())
+        .ok_or("the commit has no valid time")?;
     let is_modified = !git(&["status", "--porcelain", "--untracked-files=no", "."])?.is_empty();
     Ok((Provenance { commit: commit.to_owned(), committed_at, image: None }, is_modified))
 }

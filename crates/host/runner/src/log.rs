@@ -52,7 +52,8 @@ impl Log {
         if *length <= LOG_BYTES_MAX {
             let text = self.mask.apply(text) + "\n";
             *length += text.len();
-            let notice = if *length > LOG_BYTES_MAX { "[the log exceeds 16 MiB; the rest is omitted]\n" } else { "" };
+            let notice =
+                if *length > LOG_BYTES_MAX { "[the log exceeds 16 MiB; the rest is omitted]\n" } else { "" };
             // A full disk fails the steps or the package.
             let _ = file.write_all((text + notice).as_bytes());
         }
@@ -79,6 +80,9 @@ mod tests {
     #[test]
     fn masks_lines_and_encodings() {
         let mask = Mask::new(["hunter22", "first\nsecond", ""].into_iter());
-        assert_eq!(mask.apply("a hunter22 b second aHVudGVyMjIK 68756e7465723232"), "a *** b *** ***MjIK ***");
+        assert_eq!(
+            mask.apply("a hunter22 b second aHVudGVyMjIK 68756e7465723232"),
+            "a *** b *** ***MjIK ***"
+        );
     }
 }

@@ -28,7 +28,8 @@ const TASKS_MAX: u64 = 4_096;
 
 /// Runs the job on standard input. The failure of a build is recorded in its progress, and is not an error.
 pub fn main() -> Result<(), String> {
-    let job: Job = serde_json::from_reader(io::stdin().lock()).map_err(|error| format!("invalid job: {error}"))?;
+    let job: Job =
+        serde_json::from_reader(io::stdin().lock()).map_err(|error| format!("invalid job: {error}"))?;
     let failed = |error: io::Error| format!("cannot prepare {}: {error}", job.dir.display());
     let (dir, request) = match &job.task {
         Task::Build(dir, request) => (dir, request),
@@ -38,11 +39,14 @@ pub fn main() -> Result<(), String> {
             return writeln!(io::stdout(), "{commit}").map_err(failed);
         }
     };
-    let [log, progress_file, package] = [LOG_FILE, PROGRESS_FILE, PACKAGE_FILE].map(|name| File::create(dir.join(name)).map_err(failed));
-    let mask = Mask::new(request.secrets.values().chain(&request.repository.token).map(|secret| secret.0.as_str()));
+    let [log, progress_file, package] =
+        [LOG_FILE, PROGRESS_FILE, PACKAGE_FILE].map(|name| File::create(dir.join(name)).map_err(failed));
+    let mask =
+        Mask::new(request.secrets.values().chain(&request.repository.token).map(|secret| secret.0.as_str()));
     let (log, progress_file, package) = (Log::new(log?, mask), progress_file?, package?);
     let work = drop_privileges(&job).map_err(failed)?;
-    let project_dir = work.join("source").join(request.repository.source.directory.as_deref().unwrap_or_default());
+    let project_dir =
+        work.join("source").join(request.repository.source.directory.as_deref().unwrap_or_default());
     let mut run = Run { request, work, project_dir, log, progress_file, progress: BuildProgress::default() };
     match run.execute(package) {
         Ok(()) => run.progress.is_packaged = true,
@@ -64,7 +68,8 @@ fn drop_privileges(job: &Job) -> io::Result<PathBuf> {
         lchown(&work, Some(uid), Some(uid))?;
         // `initdb` and `ssh` need a user name.
         if job.is_sandboxed {
-            let users = fs::read_to_string("/etc/passwd")? + &format!("pipeline:x:{uid}:{uid}::{}/home:/bin/sh\n", work.display());
+            let users = fs::read_to_string("/etc/passwd")?
+                + &format!("pipeline:x:{uid}:{uid}::{}/home:/bin/sh\n", work.display());
             let path = job.dir.join("passwd");
             fs::write(&path, users)?;
             fs::set_permissions(&path, fs::Permissions::from_mode(files::MODE_PUBLIC))?;
@@ -80,8 +85,16 @@ fn drop_privileges(job: &Job) -> io::Result<PathBuf> {
 /// A command in `dir` without any of the platform's environment.
 fn command(program: &str, work: &Path, dir: &Path) -> Command {
     let mut command = Command::new(program);
-    command.env_clear().current_dir(dir).env("PATH", "/usr/local/bin:/usr/bin:/bin").env("LANG", "C.UTF-8").env("CI", "true");
-    command.env("HOME", work.join("home")).env("TMPDIR", work.join("tmp")).env("GIT_CONFIG_SYSTEM", work.with_file_name("gitconfig"));
+    command
+        .env_clear()
+        .current_dir(dir)
+        .env("PATH", "/usr/local/bin:/usr/bin:/bin")
+        .env("LANG", "C.UTF-8")
+        .env("CI", "true");
+    command
+        .env("HOME", work.join("home"))
+        .env("TMPDIR", work.join("tmp"))
+        .env("GIT_CONFIG_SYSTEM", work.with_file_name("gitconfig"));
     command
 }
 
@@ -98,10 +111,16 @@ struct Run<'a> {
 impl Run<'_> {
     fn save(&mut self) -> Result<(), String> {
         let line = serde_json::json!(self.progress).to_string() + "\n";
-        self.progress_file.write_all(line.as_bytes()).map_err(|error| format!("cannot record the progress: {error}"))
+        self.progress_file
+            .write_all(line.as_bytes())
+            .map_err(|error| format!("cannot record the progress: {error}"))
     }
 
-    fn step<T>(&mut self, name: &str, body: impl FnOnce(&mut Self) -> Result<T, String>) -> Result<T, String> {
+    fn step<T>(
+        &mut self,
+        name: &str,
+        body: impl FnOnce(&mut Self) -> Result<T, String>,
+    ) -> Result<T, String> {
         let (started, index) = (Instant::now(), self.progress.steps.len());
         self.log.line(&format!("== {name}"));
         self.progress.steps.push(BuildStepStatus { name: name.to_owned(), ..BuildStepStatus::default() });
@@ -114,7 +133,11 @@ impl Run<'_> {
     fn execute(&mut self, package: File) -> Result<(), String> {
         let (project, mut outputs) = self.step("checkout", Self::check_out)?;
         self.move_cache(&project, true);
-        let built = project.pipeline.steps.iter().try_for_each(|step| self.step(&step.name, |run| run.script(step, &project)));
+        let built = project
+            .pipeline
+            .steps
+            .iter()
+            .try_for_each(|step| self.step(&step.name, |run| run.script(step, &project)));
         let packaged = built.and_then(|()| {
             let metadata = self.step("standards", |run| run.check_standards(&project, &mut outputs))?;
             self.step("package", |run| pack(&run.project_dir, &project, &metadata, package))
@@ -127,14 +150,22 @@ impl Run<'_> {
         for dir in ["source", "home", "tmp"].map(|name| self.work.join(name)) {
             // Some tools make their directories read-only.
             let _ = Command::new("/usr/bin/chmod").args(["-Rf", "u+rwX"]).arg(&dir).output();
-            files::remove_dir(&dir).and_then(|()| fs::create_dir(&dir)).map_err(|error| format!("cannot empty {}: {error}", dir.display()))?;
+            files::remove_dir(&dir)
+                .and_then(|()| fs::create_dir(&dir))
+                .map_err(|error| format!("cannot empty {}: {error}", dir.display()))?;
         }
         let (source, BuildRequest { repository, commit, .. }) = (self.work.join("source"), self.request);
         git::check_out(|program| command(program, &self.work, &source), repository, commit, &self.log)?;
         self.log.line(&format!("commit {commit}"));
-        let text = fs::read_to_string(self.project_dir.join(PROJECT_FILE)).map_err(|error| format!("cannot read {PROJECT_FILE}: {error}"))?;
+        let text = fs::read_to_string(self.project_dir.join(PROJECT_FILE))
+            .map_err(|error| format!("cannot read {PROJECT_FILE}: {error}"))?;
         let project = Project::parse(&text).map_err(|(_, cause)| format!("{PROJECT_FILE}: {cause}"))?;
-        let junit = project.pipeline.steps.iter().filter_map(|step| Some(self.project_dir.join(step.junit.as_ref()?))).collect();
+        let junit = project
+            .pipeline
+            .steps
+            .iter()
+            .filter_map(|step| Some(self.project_dir.join(step.junit.as_ref()?)))
+            .collect();
         let sbom = project.pipeline.sbom.as_ref().map(|path| self.project_dir.join(path));
         Ok((project, BuildOutputs { provenance: git::commit_of(&source)?.0, junit, sbom }))
     }
@@ -160,38 +191,62 @@ impl Run<'_> {
         let throwaway = step.throwaway.then(start).transpose()?;
         let report = step.junit.as_ref().map(|name| (name, self.project_dir.join(name)));
         // A report from the repository or the cache must not pass for this step's.
-        report.iter().try_for_each(|(_, path)| files::remove_file(path)).map_err(|error| error.to_string())?;
+        report
+            .iter()
+            .try_for_each(|(_, path)| files::remove_file(path))
+            .map_err(|error| error.to_string())?;
         let mut shell = command("sh");
-        shell.args(["-ec", &step.run]).env("COMMIT", &self.request.commit).envs(throwaway.iter().flat_map(|it| &it.env));
+        shell
+            .args(["-ec", &step.run])
+            .env("COMMIT", &self.request.commit)
+            .envs(throwaway.iter().flat_map(|it| &it.env));
         shell.envs(self.request.secrets.iter().map(|(name, secret)| (name, &secret.0)));
         let outcome = step::run(shell, Duration::from_secs(step.timeout_s), &self.log);
         drop(throwaway);
         let Some((name, path)) = report else { return outcome };
         let mut tests = TestSummary::default();
-        let parsed = fs::read_to_string(path).map_err(|error| error.to_string()).and_then(|xml| summarize_tests(&xml, &mut tests));
+        let parsed = fs::read_to_string(path)
+            .map_err(|error| error.to_string())
+            .and_then(|xml| summarize_tests(&xml, &mut tests));
         if let Some(status) = self.progress.steps.last_mut().filter(|_| parsed.is_ok()) {
             status.tests = Some(tests);
-            self.log.line(&format!("tests: {} passed, {} failed, {} skipped", tests.passed, tests.failed, tests.skipped));
+            self.log.line(&format!(
+                "tests: {} passed, {} failed, {} skipped",
+                tests.passed, tests.failed, tests.skipped
+            ));
         }
-        if tests.failed > 0 { Err(format!("{} tests failed", tests.failed)) } else { outcome.and(parsed.map_err(|cause| format!("{name}: {cause}"))) }
+        if tests.failed > 0 {
+            Err(format!("{} tests failed", tests.failed))
+        } else {
+            outcome.and(parsed.map_err(|cause| format!("{name}: {cause}")))
+        }
     }
 
     fn check_standards(&self, project: &Project, outputs: &mut BuildOutputs) -> Result<Metadata, String> {
         if let Some((image, name)) = project.image.as_ref().zip(project.pipeline.image_digest.as_ref()) {
-            let digest = fs::read_to_string(self.project_dir.join(name)).map_err(|error| format!("cannot read {name}: {error}"))?;
+            let digest = fs::read_to_string(self.project_dir.join(name))
+                .map_err(|error| format!("cannot read {name}: {error}"))?;
             outputs.provenance.image = Some(format!("{image}@{}", digest.trim()));
         }
-        let (metadata, mut files) = (Metadata::collect(&self.project_dir, project, outputs)?, read_project(&self.project_dir)?);
+        let (metadata, mut files) =
+            (Metadata::collect(&self.project_dir, project, outputs)?, read_project(&self.project_dir)?);
         files.extend([metadata.sbom()?]);
-        let rulebook: Rulebook = serde_json::from_value(self.request.rulebook.clone()).map_err(|error| error.to_string())?;
-        let (name, environment) = (Some(self.request.repository.pipeline.clone()), self.request.environment.clone());
-        let subjects = subjects_of_files(&files, &SourceOptions { name, environment, ..SourceOptions::default() });
+        let rulebook: Rulebook =
+            serde_json::from_value(self.request.rulebook.clone()).map_err(|error| error.to_string())?;
+        let (name, environment) =
+            (Some(self.request.repository.pipeline.clone()), self.request.environment.clone());
+        let subjects =
+            subjects_of_files(&files, &SourceOptions { name, environment, ..SourceOptions::default() });
         let report = rulebook.check_project(&subjects, Timestamp::now());
         for finding in report.findings.iter().filter(|finding| finding.reaches(Enforcement::Warn)) {
             let severity = if finding.is_blocking() { "error" } else { "warning" };
             self.log.line(&format!("{severity}: {finding}\n  remedy: {}", finding.remedy.en));
         }
         self.log.line(&format!("{} checks, {} findings", report.checks, report.findings.len()));
-        report.findings.iter().find(|finding| finding.is_blocking()).map_or(Ok(metadata), |first| Err(first.to_string()))
+        report
+            .findings
+            .iter()
+            .find(|finding| finding.is_blocking())
+            .map_or(Ok(metadata), |first| Err(first.to_string()))
     }
 }

@@ -24,10 +24,16 @@ pub(crate) struct ProcessGroup {
 
 impl ProcessGroup {
     pub(crate) fn start(mut command: Command, log: &Log) -> Result<Self, String> {
-        let (program, log, (ended, output_ended)) = (command.get_program().display().to_string(), log.clone(), mpsc::channel());
+        let (program, log, (ended, output_ended)) =
+            (command.get_program().display().to_string(), log.clone(), mpsc::channel());
         let start = move || {
             let (reader, writer) = io::pipe()?;
-            let child = command.process_group(0).stdin(Stdio::null()).stdout(writer.try_clone()?).stderr(writer).spawn()?;
+            let child = command
+                .process_group(0)
+                .stdin(Stdio::null())
+                .stdout(writer.try_clone()?)
+                .stderr(writer)
+                .spawn()?;
             thread::Builder::new().spawn(move || {
                 log.copy(reader);
                 ended.send(())
@@ -54,7 +60,9 @@ pub(crate) fn run(command: Command, timeout: Duration, log: &Log) -> Result<(), 
         match group.child.try_wait().map_err(|error| error.to_string())? {
             Some(status) if status.success() => return Ok(()),
             Some(status) => return Err(format!("it ended with {status}")),
-            None if started.elapsed() > timeout => return Err(format!("it was killed after its timeout of {} s", timeout.as_secs())),
+            None if started.elapsed() > timeout => {
+                return Err(format!("it was killed after its timeout of {} s", timeout.as_secs()));
+            }
             None => thread::sleep(POLL_INTERVAL),
         }
     }

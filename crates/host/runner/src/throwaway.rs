@@ -32,45 +32,92 @@ fn free_port() -> Result<String, String> {
 
 /// The programs of the newest PostgreSQL that Debian has installed.
 fn postgres_dir() -> PathBuf {
-    let versions = fs::read_dir("/usr/lib/postgresql").into_iter().flatten().flatten().map(|entry| entry.path().join("bin"));
+    let versions = fs::read_dir("/usr/lib/postgresql")
+        .into_iter()
+        .flatten()
+        .flatten()
+        .map(|entry| entry.path().join("bin"));
     versions.filter(|dir| dir.join("initdb").exists()).max().unwrap_or_default()
+}
+
+/// Writes a file, and returns its path.
+fn write(dir: &Path, name: &str, text: &str) -> Result<String, String> {
+    let path = dir.join(name);
+    fs::write(&path, text).map(|()| path.display().to_string()).map_err(|error| error.to_string())
 }
 
 impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
     /// `command` makes a command in the project's directory, and `dir` receives the state.
-    pub(crate) fn start(command: F, dir: &Path, project: &Project, migrations: &[Migration], log: &'a Log) -> Result<Self, String> {
-        let (mut this, password) = (Self { command, log, processes: Vec::new(), env: BTreeMap::new() }, uuid::Uuid::new_v4().to_string());
-        let write = |name: &str, text: &str| fs::write(dir.join(name), text).map(|()| dir.join(name).display().to_string()).map_err(|error| error.to_string());
+    pub(crate) fn start(
+        command: F,
+        dir: &Path,
+        project: &Project,
+        migrations: &[Migration],
+        log: &'a Log,
+    ) -> Result<Self, String> {
+        let (mut this, password) = (
+            Self { command, log, processes: Vec::new(), env: BTreeMap::new() },
+            uuid::Uuid::new_v4().to_string(),
+        );
         files::remove_dir(dir).and_then(|()| fs::create_dir(dir)).map_err(|error| error.to_string())?;
         if project.database {
-            let (port, data) = (free_port()?, dir.join("postgres").display().to_string());
-            let program = |name: &str| postgres_dir().join(name).display().to_string();
-            let password_file = write("password", &password)?;
-            this.run(&program("initdb"), &["-D", &data, "-U", "app", "-A", "scram-sha-256", "--no-sync", "--no-instructions", "--pwfile", &password_file])?;
-            this.serve(&program("postgres"), &["-D", &data, "-p", &port, "-k", "", "-h", "127.0.0.1", "-F", "-c", "log_min_messages=fatal"], &port)?;
-            let (url, ready) = (format!("postgresql://app:{password}@127.0.0.1:{port}/postgres"), format!("{} -qh 127.0.0.1 -p {port}", program("pg_isready")));
-            this.run("sh", &["-c", &format!("until {ready}; do sleep 0.05; done")])?;
-            this.env.insert("PGPASSWORD", password.clone());
-            for migration in migrations {
-                let file = write(&format!("{}.sql", migration.version), &migration.sql)?;
-                let mode = if migration.is_transactional() { "-qX1" } else { "-qX" };
-                this.run(&program("psql"), &[mode, "-v", "ON_ERROR_STOP=1", "-h", "127.0.0.1", "-p", &port, "-U", "app", "-f", &file, "postgres"])?;
-            }
-            this.env.extend([("DATABASE_URL", url), ("JDBC_DATABASE_URL", format!("jdbc:postgresql://127.0.0.1:{port}/postgres?user=app&password={password}"))]);
+            this.start_database(dir, &password, migrations)?;
         }
         if project.cache.is_some() {
             let port = free_port()?;
-            let config = write("redis.conf", &format!("bind 127.0.0.1\nport {port}\nrequirepass {password}\nsave \"\"\nloglevel warning\n"))?;
-            this.serve(if Path::new("/usr/bin/valkey-server").exists() { "valkey-server" } else { "redis-server" }, &[&config], &port)?;
+            let config = write(
+                dir,
+                "redis.conf",
+                &format!(
+                    "bind 127.0.0.1\nport {port}\nrequirepass {password}\nsave \"\"\nloglevel warning\n"
+                ),
+            )?;
+            this.serve(
+                if Path::new("/usr/bin/valkey-server").exists() { "valkey-server" } else { "redis-server" },
+                &[&config],
+                &port,
+            )?;
             this.env.insert("REDIS_URL", format!("redis://:{password}@127.0.0.1:{port}"));
         }
-        let (port, settings, template) = (free_port()?, write("settings.json", "{}")?, project.template());
-        this.env.extend([("HOST", "127.0.0.1".to_owned()), ("PORT", port.clone()), ("APP_URL", format!("http://127.0.0.1:{port}"))]);
+        let (port, settings, template) =
+            (free_port()?, write(dir, "settings.json", "{}")?, project.template());
+        this.env.extend([
+            ("HOST", "127.0.0.1".to_owned()),
+            ("PORT", port.clone()),
+            ("APP_URL", format!("http://127.0.0.1:{port}")),
+        ]);
         this.env.extend([("CONFIG_FILE", settings.clone()), ("SECRETS_FILE", settings)]);
         let variables = template.env.iter().map(|(name, value)| format!("{name}={value}"));
-        let words: Vec<String> = variables.chain([template.command.clone()]).chain(template.args.iter().map(|arg| arg.replace("$(PORT)", &port))).collect();
+        let words: Vec<String> = variables
+            .chain([template.command.clone()])
+            .chain(template.args.iter().map(|arg| arg.replace("$(PORT)", &port)))
+            .collect();
         this.serve("env", &words.iter().map(String::as_str).collect::<Vec<_>>(), &port)?;
         Ok(this)
+    }
+
+    fn start_database(&mut self, dir: &Path, password: &str, migrations: &[Migration]) -> Result<(), String> {
+        let (port, data) = (free_port()?, dir.join("postgres").display().to_string());
+        let program = |name: &str| postgres_dir().join(name).display().to_string();
+        let password_file = format!("--pwfile={}", write(dir, "password", password)?);
+        let args = ["-D", &data, "-Uapp", "-Ascram-sha-256", "-N", "--no-instructions", &password_file];
+        self.run(&program("initdb"), &args)?;
+        let args = ["-D", &data, "-p", &port, "-k", "", "-h127.0.0.1", "-F", "--log-min-messages=fatal"];
+        self.serve(&program("postgres"), &args, &port)?;
+        let ready = format!("{} -qh 127.0.0.1 -p {port}", program("pg_isready"));
+        self.run("sh", &["-c", &format!("until {ready}; do sleep 0.05; done")])?;
+        self.env.insert("PGPASSWORD", password.to_owned());
+        for migration in migrations {
+            let file = write(dir, &format!("{}.sql", migration.version), &migration.sql)?;
+            let mode = if migration.is_transactional() { "-qX1" } else { "-qX" };
+            let args =
+                [mode, "-vON_ERROR_STOP=1", "-h127.0.0.1", "-p", &port, "-Uapp", "-f", &file, "postgres"];
+            self.run(&program("psql"), &args)?;
+        }
+        let jdbc_url = format!("jdbc:postgresql://127.0.0.1:{port}/postgres?user=app&password={password}");
+        let url = format!("postgresql://app:{password}@127.0.0.1:{port}/postgres");
+        self.env.extend([("DATABASE_URL", url), ("JDBC_DATABASE_URL", jdbc_url)]);
+        Ok(())
     }
 
     fn command(&self, program: &str, args: &[&str]) -> Command {
@@ -80,12 +127,14 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
     }
 
     fn run(&self, program: &str, args: &[&str]) -> Result<(), String> {
-        step::run(self.command(program, args), START_TIMEOUT, self.log).map_err(|cause| format!("{program}: {cause}"))
+        step::run(self.command(program, args), START_TIMEOUT, self.log)
+            .map_err(|cause| format!("{program}: {cause}"))
     }
 
     /// Starts a server, and waits until it listens.
     fn serve(&mut self, program: &str, args: &[&str], port: &str) -> Result<(), String> {
-        let (mut group, started) = (ProcessGroup::start(self.command(program, args), self.log)?, Instant::now());
+        let (mut group, started) =
+            (ProcessGroup::start(self.command(program, args), self.log)?, Instant::now());
         while TcpStream::connect(format!("127.0.0.1:{port}")).is_err() {
             if started.elapsed() > START_TIMEOUT || !matches!(group.child.try_wait(), Ok(None)) {
                 return Err(format!("`{program} {}` did not start listening", args.join(" ")));

@@ -63,7 +63,12 @@ pub(crate) fn prometheus(
 ) -> Value {
     let mut groups = BTreeMap::<String, BTreeMap<Option<u64>, Vec<String>>>::new();
     for target in inventory.targets(dc, control) {
-        groups.entry(target.process).or_default().entry(target.revision).or_default().push(target.address.to_string());
+        groups
+            .entry(target.process)
+            .or_default()
+            .entry(target.revision)
+            .or_default()
+            .push(target.address.to_string());
     }
     let mut jobs = Vec::new();
     for (process, revisions) in groups {

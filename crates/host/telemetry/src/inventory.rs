@@ -87,7 +87,12 @@ impl Inventory {
             for set in app.status.canary_in(dc).filter(|set| *set != serving).into_iter().chain([serving]) {
                 let hosts = self.hosts.iter().filter(|host| host.spec.dc == *dc);
                 let addresses = hosts.flat_map(|host| host::instance_addresses(app, set, host));
-                targets.extend(addresses.map(|address| Target { revision: Some(set.revision), ..target(app.name(), address) }));
+                targets.extend(
+                    addresses.map(|address| Target {
+                        revision: Some(set.revision),
+                        ..target(app.name(), address)
+                    }),
+                );
             }
         }
         targets

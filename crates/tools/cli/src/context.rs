@@ -101,7 +101,8 @@ impl Context {
             }
             _ => self.local_client(),
         };
-        Ok(client?.on_warning(|text| drop(writeln!(io::stderr(), "{} {text}", Paint::stderr().yellow("warning:")))))
+        Ok(client?
+            .on_warning(|text| drop(writeln!(io::stderr(), "{} {text}", Paint::stderr().yellow("warning:")))))
     }
 
     /// A client with a certificate, for `--control` or the platform in the data directory.

@@ -6,7 +6,11 @@ use dujiang_devcluster::Failure;
 use serde_json::json;
 
 /// The operations of a pipeline that `is_wanted` selects, oldest first.
-pub(crate) async fn operations_of(client: &Client, pipeline: &str, is_wanted: impl Fn(&OperationSpec) -> bool) -> Result<Vec<Operation>, Failure> {
+pub(crate) async fn operations_of(
+    client: &Client,
+    pipeline: &str,
+    is_wanted: impl Fn(&OperationSpec) -> bool,
+) -> Result<Vec<Operation>, Failure> {
     let mut all = client.resources::<OperationSpec>().list(None).await?;
     all.retain(|it| it.spec.target.name == pipeline && is_wanted(&it.spec));
     all.sort_by_key(|it| it.metadata.created_at);
@@ -14,7 +18,11 @@ pub(crate) async fn operations_of(client: &Client, pipeline: &str, is_wanted: im
 }
 
 /// Sends `pause`, `resume` or `cancel`, and returns the updated operation.
-pub(crate) async fn control(client: &Client, operation: &Operation, verb: &str) -> Result<Operation, Failure> {
+pub(crate) async fn control(
+    client: &Client,
+    operation: &Operation,
+    verb: &str,
+) -> Result<Operation, Failure> {
     let path = format!("/v1/pipelines/{}/operations/{}", operation.spec.target.name, operation.name());
     Ok(client.post(&path, &json!({"verb": verb})).await?)
 }

@@ -66,8 +66,12 @@ pub(crate) fn start(spec: &OperationSpec, options: &StartOptions, context: &Cont
         if options.dry_run && format == Format::Table {
             let outcome = if needs_approval { "require approval" } else { "be accepted" };
             output::line(format_args!("{} would {outcome} (dry run)", spec.kind))?;
-            let summary = response.operation.status.events.first().and_then(|event| event.reason.split_once(": "));
-            summary.iter().flat_map(|(_, summary)| summary.split("; ")).try_for_each(|part| output::line(format_args!("  {part}")))
+            let summary =
+                response.operation.status.events.first().and_then(|event| event.reason.split_once(": "));
+            summary
+                .iter()
+                .flat_map(|(_, summary)| summary.split("; "))
+                .try_for_each(|part| output::line(format_args!("  {part}")))
         } else if options.dry_run || options.no_wait || needs_approval {
             print(&response, format)
         } else {

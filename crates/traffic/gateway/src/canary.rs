@@ -30,8 +30,14 @@ impl CanaryCounts {
         let mut all = lock(&self.0);
         let current = table.applications.iter().filter_map(|application| {
             let window = application.canary.as_ref()?.window;
-            let fresh = || WindowCounts { window, tracks: TRACKS.map(|_| (0..threads).map(|_| Arc::default()).collect()) };
-            Some((application.id.clone(), all.remove(&application.id).filter(|it| it.window == window).unwrap_or_else(fresh)))
+            let fresh = || WindowCounts {
+                window,
+                tracks: TRACKS.map(|_| (0..threads).map(|_| Arc::default()).collect()),
+            };
+            Some((
+                application.id.clone(),
+                all.remove(&application.id).filter(|it| it.window == window).unwrap_or_else(fresh),
+            ))
         });
         *all = current.collect();
     }
@@ -59,7 +65,9 @@ fn sample(shards: &[Arc<Shard>]) -> TrackSample {
     let mut sample = TrackSample::default();
     for shard in shards {
         sample.errors += shard.responses[4].get();
-        for (bound, count) in LATENCY_BOUNDS.iter().zip(&shard.latency.buckets).filter(|(_, count)| count.get() > 0) {
+        for (bound, count) in
+            LATENCY_BOUNDS.iter().zip(&shard.latency.buckets).filter(|(_, count)| count.get() > 0)
+        {
             *sample.latency_ms.entry((bound * 1e3).ceil() as u32).or_default() += count.get();
         }
     }

@@ -146,13 +146,19 @@ impl RequestContext<'_> {
             .map(|index| view.compiled.applications[index].limits(request.path))
             .unwrap_or_default();
         let (customer, is_canary) = self.select_canary(&view.compiled, target, request);
-        let route = Route { view, target, application, grant: application.and(grant), limits, customer, is_canary };
+        let route =
+            Route { view, target, application, grant: application.and(grant), limits, customer, is_canary };
         self.route = Some(route.clone());
         Ok(route)
     }
 
     /// An application's requests to itself, such as messages between its units, are background work and stay on the stable track.
-    fn select_canary(&self, table: &CompiledTable, target: Target, request: &ValidRequest<'_>) -> (Option<Customer>, bool) {
+    fn select_canary(
+        &self,
+        table: &CompiledTable,
+        target: Target,
+        request: &ValidRequest<'_>,
+    ) -> (Option<Customer>, bool) {
         if table.canaries.is_empty() {
             return (None, false);
         }

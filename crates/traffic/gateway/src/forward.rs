@@ -131,12 +131,20 @@ impl RequestContext<'_> {
         in_flight: &mut Option<InFlight>,
     ) -> AttemptResult {
         let view = &route.view.applications[application];
-        for instance in view.round_robin(route.is_canary).filter(|i| i.health.as_ref().is_none_or(|health| health.admits())) {
-            let track = view.tracks.as_ref().map(|tracks| (&tracks[usize::from(route.is_canary)], Instant::now()));
+        for instance in view
+            .round_robin(route.is_canary)
+            .filter(|i| i.health.as_ref().is_none_or(|health| health.admits()))
+        {
+            let track =
+                view.tracks.as_ref().map(|tracks| (&tracks[usize::from(route.is_canary)], Instant::now()));
             let result = self.exchange(outgoing, route, instance).await;
             match (&result, track) {
-                (Ok((head, ..)), Some((shard, at))) => shard.record_response(head.status.as_u16(), at.elapsed()),
-                (Err(ForwardError::Sent(_) | ForwardError::TimedOut), Some((shard, at))) => shard.record_response(502, at.elapsed()),
+                (Ok((head, ..)), Some((shard, at))) => {
+                    shard.record_response(head.status.as_u16(), at.elapsed());
+                }
+                (Err(ForwardError::Sent(_) | ForwardError::TimedOut), Some((shard, at))) => {
+                    shard.record_response(502, at.elapsed());
+                }
                 _ => {}
             }
             match result {

@@ -105,8 +105,13 @@ impl Gateway {
         });
         let (counts, metrics_table) = (gateway.counts.clone(), table_rx.clone());
         let edges = Arc::<Edges>::default();
-        let metrics =
-            Arc::new(Metrics { counts, edges: edges.clone(), canaries: canaries.clone(), health: health.clone(), table: metrics_table });
+        let metrics = Arc::new(Metrics {
+            counts,
+            edges: edges.clone(),
+            canaries: canaries.clone(),
+            health: health.clone(),
+            table: metrics_table,
+        });
         let server = dns::Server {
             local_host: options.host,
             host: options.listen.ip(),

@@ -74,11 +74,18 @@ impl Collector for Metrics {
         durations(&mut encoder, &units, "hold_duration_seconds", "Time requests were held.", |s| &s.holds)?;
         let mut tracks = Vec::new();
         for (application, counts) in self.canaries.all() {
-            let labels = |track: &str| vec![("service", application.to_string()), ("track", track.to_owned())];
+            let labels =
+                |track: &str| vec![("service", application.to_string()), ("track", track.to_owned())];
             tracks.extend(TRACKS.map(labels).into_iter().zip(counts.tracks));
         }
         responses(&mut encoder, &tracks, "rollout_requests", "Responses of stable and canary instances.")?;
-        durations(&mut encoder, &tracks, "rollout_request_duration_seconds", "Time to the response head.", |s| &s.latency)?;
+        durations(
+            &mut encoder,
+            &tracks,
+            "rollout_request_duration_seconds",
+            "Time to the response head.",
+            |s| &s.latency,
+        )?;
         self.holding(&mut encoder, &units)?;
         self.threads(&mut encoder)?;
         self.instances(&mut encoder)

@@ -130,7 +130,13 @@ impl<'r> ValidRequest<'r> {
 
     /// Writes the request line and end-to-end headers. Each attempt appends unit, epoch, hop, length and the
     /// empty line.
-    pub(crate) fn write(&self, out: &mut Vec<u8>, origin: &Origin, trace: &TraceContext, customer: Option<&Customer>) {
+    pub(crate) fn write(
+        &self,
+        out: &mut Vec<u8>,
+        origin: &Origin,
+        trace: &TraceContext,
+        customer: Option<&Customer>,
+    ) {
         let headers = &self.parts.headers;
         out.extend_from_slice(self.parts.method.as_str().as_bytes());
         out.push(b' ');
@@ -151,8 +157,13 @@ impl<'r> ValidRequest<'r> {
         }
         line(out, TRACEPARENT.as_bytes(), trace.header());
         if let Some(customer) = customer {
-            let members = headers.get_all(BAGGAGE).iter().flat_map(|value| value.to_str().unwrap_or_default().split(','));
-            let others = members.map(str::trim).filter(|member| !member.is_empty() && !member.starts_with(BAGGAGE_KEY));
+            let members = headers
+                .get_all(BAGGAGE)
+                .iter()
+                .flat_map(|value| value.to_str().unwrap_or_default().split(','));
+            let others = members
+                .map(str::trim)
+                .filter(|member| !member.is_empty() && !member.starts_with(BAGGAGE_KEY));
             let baggage = others.fold(customer.to_string(), |baggage, member| baggage + "," + member);
             line(out, BAGGAGE.as_bytes(), baggage.as_bytes());
         }

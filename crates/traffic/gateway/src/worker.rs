@@ -237,8 +237,9 @@ impl Worker {
         let units = units.collect();
         let edge = |labels: [&str; 3]| self.edges.view(labels, self.number, self.all_counts.threads.len());
         let applications = compiled.applications.iter().map(|application| ApplicationView {
-            instances: [&application.instances, &application.canary_instances]
-                .map(|addresses| addresses.iter().map(|address| self.upstream(*address, UpstreamKind::Instance)).collect()),
+            instances: [&application.instances, &application.canary_instances].map(|addresses| {
+                addresses.iter().map(|address| self.upstream(*address, UpstreamKind::Instance)).collect()
+            }),
             tracks: self.canaries.shards(&application.id, self.number),
             next: Cell::new(self.number),
             fallbacks: application

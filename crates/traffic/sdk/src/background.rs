@@ -28,7 +28,12 @@ const EPOCH: &str = "SELECT CASE WHEN NOT pg_is_in_recovery() THEN (SELECT epoch
 const LOCK: &str = "SELECT pg_try_advisory_lock(1684826985, 2)";
 
 /// Maintains one task per unit until cancelled. A canary starts none until `is_stable` is true.
-pub(crate) async fn supervise<A: Application>(app: Arc<A>, state: LayerState, http: reqwest::Client, mut is_stable: watch::Receiver<bool>) {
+pub(crate) async fn supervise<A: Application>(
+    app: Arc<A>,
+    state: LayerState,
+    http: reqwest::Client,
+    mut is_stable: watch::Receiver<bool>,
+) {
     let mut changes = state.units.changes();
     let mut tasks = JoinSet::new();
     let mut running: BTreeMap<UnitId, (Arc<Unit>, AbortHandle)> = BTreeMap::new();

@@ -161,7 +161,10 @@ fn router<A: Application>(
         .layer(from_fn_with_state(layer, unit_middleware));
     Router::new()
         .route("/healthz", get(|| async { Json(serde_json::json!({"healthy": true})) }))
-        .route("/readyz", get(move |headers: HeaderMap| async move { ready(&stopping, &is_stable, &headers) }))
+        .route(
+            "/readyz",
+            get(move |headers: HeaderMap| async move { ready(&stopping, &is_stable, &headers) }),
+        )
         .merge(metrics_router(&state.metrics))
         .merge(instance_routes)
         .route("/openapi.json", get(move || async move { Json((*document).clone()) }))

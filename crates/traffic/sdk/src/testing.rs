@@ -458,7 +458,12 @@ fn bootstrap(data: &Path) {
         assert!(Instant::now() < deadline, "the template server did not start");
         std::thread::sleep(Duration::from_millis(50));
     }
-    run(psql("postgres").args(["-c", "CREATE ROLE app LOGIN; CREATE ROLE dujiang_maintenance", "-c", "CREATE DATABASE app OWNER app"]));
+    run(psql("postgres").args([
+        "-c",
+        "CREATE ROLE app LOGIN; CREATE ROLE dujiang_maintenance",
+        "-c",
+        "CREATE DATABASE app OWNER app",
+    ]));
     run(psql(DATABASE).args(["-c", FENCE]));
     server.signal(Signal::SIGINT);
     server.child.take().unwrap().wait().unwrap();

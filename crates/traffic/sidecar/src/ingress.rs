@@ -89,15 +89,29 @@ pub(crate) async fn serve(listener: TlsListener, upstream: Upstream, shutdown: i
 }
 
 impl Upstream {
-    pub(crate) fn new(context: Arc<Context>, port: u16, template: &InstanceTemplate, is_in_pod: bool) -> Self {
+    pub(crate) fn new(
+        context: Arc<Context>,
+        port: u16,
+        template: &InstanceTemplate,
+        is_in_pod: bool,
+    ) -> Self {
         let mut connector = HttpConnector::new();
         connector.set_nodelay(true);
         let client = Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
             .pool_idle_timeout(POOL_IDLE_TIMEOUT)
             .build(connector);
-        let (probe, metrics_path, metrics) = (template.probe.clone(), template.metrics.clone(), Metrics::new(is_in_pod));
-        Self(Arc::new(Inner { context, client, port, probe, metrics_path, metrics, is_stable: AtomicBool::new(false) }))
+        let (probe, metrics_path, metrics) =
+            (template.probe.clone(), template.metrics.clone(), Metrics::new(is_in_pod));
+        Self(Arc::new(Inner {
+            context,
+            client,
+            port,
+            probe,
+            metrics_path,
+            metrics,
+            is_stable: AtomicBool::new(false),
+        }))
     }
 
     pub(crate) fn is_stable(&self) -> bool {
@@ -109,7 +123,9 @@ impl Upstream {
         let response = self.0.client.get(self.uri(self.0.metrics_path.as_deref()?)?).await.ok()?;
         let body = Some(response).filter(|it| it.status().is_success())?.into_body();
         let body = axum::body::to_bytes(Body::new(body), METRICS_BYTES_MAX).await.ok()?;
-        let is_own = |line: &&str| line.starts_with(char::is_alphabetic) && !RESERVED_METRICS.iter().any(|it| line.starts_with(it));
+        let is_own = |line: &&str| {
+            line.starts_with(char::is_alphabetic) && !RESERVED_METRICS.iter().any(|it| line.starts_with(it))
+        };
         Some(str::from_utf8(&body).ok()?.lines().filter(is_own).flat_map(|line| [line, "\n"]).collect())
     }
 
@@ -227,7 +243,9 @@ async fn scrape(State(upstream): State<Upstream>) -> Response {
     match metrics::encode_text(upstream.0.metrics.collect()) {
         Ok(text) => match timeout(PROBE_TIMEOUT, upstream.program_metrics()).await {
             // The older format accepts both parts.
-            Ok(Some(own)) => ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], own + &text).into_response(),
+            Ok(Some(own)) => {
+                ([(header::CONTENT_TYPE, "text/plain; version=0.0.4")], own + &text).into_response()
+            }
             _ => ([(header::CONTENT_TYPE, metrics::MEDIA_TYPE)], text).into_response(),
         },
         Err(error) => problem_response(&Problem::new(Code::Internal, error.to_string())),

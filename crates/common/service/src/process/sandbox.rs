@@ -5,7 +5,8 @@ use std::process::Command;
 
 use nix::unistd::geteuid;
 
-const UNSHARE: [&str; 7] = ["/usr/bin/unshare", "--mount", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"];
+const UNSHARE: [&str; 7] =
+    ["/usr/bin/unshare", "--mount", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"];
 /// The first process of the namespaces. It hides the directory `$1` except for `$2`, and runs the remaining arguments
 /// in `$3`. When it exits, the kernel kills everything that the program has started.
 const INIT: &str = r#"cd "$2" && mount -t tmpfs -o mode=755 none "$1" && mkdir -p "$2" &&
@@ -27,5 +28,9 @@ pub fn command() -> Command {
 /// Makes a [`command`] enter new namespaces, in which only the subdirectory `visible` of `hidden` exists. Further arguments
 /// are options of `setpriv`.
 pub fn enter_namespaces(command: &mut Command, hidden: &Path, visible: &Path, workdir: &Path) {
-    command.args(UNSHARE).args(["/bin/sh", "-c", INIT, "init"]).args([hidden, visible, workdir]).arg("/usr/bin/setpriv");
+    command
+        .args(UNSHARE)
+        .args(["/bin/sh", "-c", INIT, "init"])
+        .args([hidden, visible, workdir])
+        .arg("/usr/bin/setpriv");
 }

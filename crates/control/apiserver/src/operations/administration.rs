@@ -73,7 +73,8 @@ async fn readmit(
             format!("{plural}/{name} has changed since the request; reject it and request the change again");
         return Err(ApiError::new(Code::Rejected, detail));
     }
-    (request.approved, request.approver) = (true, operation.status.approval.as_ref().and_then(|it| it.by.clone()));
+    (request.approved, request.approver) =
+        (true, operation.status.approval.as_ref().and_then(|it| it.by.clone()));
     admission::admit(app, &mut request).await?;
     Ok(request.into_txn()?.1)
 }

@@ -110,7 +110,14 @@ pub struct Context {
 
 impl Context {
     pub(super) fn new(app: &App) -> Self {
-        Self { app: app.clone(), txn: Txn::new(), active: Vec::new(), password_share: None, operation_uid: String::new(), unit_lock: None }
+        Self {
+            app: app.clone(),
+            txn: Txn::new(),
+            active: Vec::new(),
+            password_share: None,
+            operation_uid: String::new(),
+            unit_lock: None,
+        }
     }
 
     /// Reads a unit and blocks its controller until the step commits. At most one unit is locked at a time.

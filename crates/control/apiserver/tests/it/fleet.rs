@@ -84,6 +84,7 @@ impl Fleet {
         let Ok(table) = response.json::<dujiang_routing::RoutingTable>().await else { return };
         let in_flight = BTreeMap::from([(UnitId::new(UNIT).unwrap(), self.in_flight)]);
         let report = GatewayReport {
+            canaries: BTreeMap::new(),
             table: table.version,
             in_flight,
             held: BTreeMap::new(),

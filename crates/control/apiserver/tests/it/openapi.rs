@@ -37,7 +37,7 @@ async fn serves_every_documented_route() {
             }
         }
     }
-    assert_eq!(operations, 90);
+    assert_eq!(operations, 98);
 }
 
 #[tokio::test]

@@ -160,7 +160,10 @@ impl TestServer {
         dujiang_databases::register(&mut extensions);
         dujiang_billing::register(&mut extensions);
         let artifacts = self.oidc_file.with_file_name("artifacts");
-        dujiang_delivery::register(&mut extensions, ArtifactStore::new(artifacts, ReleaseKey::generate().unwrap()));
+        dujiang_delivery::register(
+            &mut extensions,
+            ArtifactStore::new(artifacts, ReleaseKey::generate().unwrap()),
+        );
         (self.extend)(&mut extensions);
         let (ca, store_ca) = (self.ca.ca(), self.store_ca.ca());
         let secret = Secret("a secret".to_owned());

@@ -84,7 +84,12 @@ impl Workflow for MigrateWorkflow {
             return Ok(wait(operation, format!("{database} is {}", unit.status.phase)).await);
         }
         let (version, sum) = (migration.version, checksum(&migration));
-        let excerpt: String = migration.sql.split_whitespace().flat_map(|word| word.chars().chain([' '])).take(EXCERPT_CHARS).collect();
+        let excerpt: String = migration
+            .sql
+            .split_whitespace()
+            .flat_map(|word| word.chars().chain([' ']))
+            .take(EXCERPT_CHARS)
+            .collect();
         let command = Command::Migrate { migration, lock_timeout_ms: plan.lock_timeout_ms };
         let request = JobRequest { id: format!("{}/{version}", operation.name()), command };
         match agents::poll::<()>(app, &unit, &unit.status.home, &request).await? {

@@ -157,7 +157,11 @@ impl TransferRequest for UpgradeDatabase {
             .map_err(|error| ApiError::invalid(format!("params.version: {error}")))?;
         let (running, version) = (running_major(app, source).await?, Some(self.version.as_str()));
         if running >= major {
-            let remedy = if running > major { "; only `dujiang db upgrade rollback` leads to an earlier one" } else { "" };
+            let remedy = if running > major {
+                "; only `dujiang db upgrade rollback` leads to an earlier one"
+            } else {
+                ""
+            };
             return Err(rejected(format!("{} already runs PostgreSQL {running}{remedy}", source.name())));
         }
         let target = match upgrade_peer(app, source).await {
@@ -223,9 +227,13 @@ impl TransferRequest for SplitUnit {
         let mut names = candidates(self.into.as_ref(), |number| format!("{prefix}-{number}"));
         names.retain(|name| self.into.is_some() || !is_upgraded(name));
         let target = free_name(app, source, source.version(), names).await?;
-        if let Some(leftover) = app.cache().units.get(&target).filter(|it| self.home.is_some() && it.status.home != home) {
+        if let Some(leftover) =
+            app.cache().units.get(&target).filter(|it| self.home.is_some() && it.status.home != home)
+        {
             let at = &leftover.status.home;
-            return Err(rejected(format!("{target} remains from an earlier attempt, in {at}; move or delete it first")));
+            return Err(rejected(format!(
+                "{target} remains from an earlier attempt, in {at}; move or delete it first"
+            )));
         }
         Ok(Transfer {
             slots,

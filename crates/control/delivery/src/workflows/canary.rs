@@ -30,7 +30,11 @@ const FIRST_START_GRACE: SignedDuration = SignedDuration::from_secs(15);
 
 /// The application's condition, if it describes the current spec.
 pub(super) fn condition(application: &Application) -> Option<&Condition> {
-    application.status.conditions.first().filter(|_| application.status.observed_generation == application.metadata.generation)
+    application
+        .status
+        .conditions
+        .first()
+        .filter(|_| application.status.observed_generation == application.metadata.generation)
 }
 
 pub(super) fn failure(application: &Application) -> Option<String> {
@@ -39,18 +43,28 @@ pub(super) fn failure(application: &Application) -> Option<String> {
 
 /// Whether the spec's revision is ready and alone in every data center that reports.
 pub(super) fn is_updated(application: &Application) -> bool {
-    condition(application).is_some_and(|it| it.status == ConditionStatus::True || it.reason.starts_with("no host in"))
+    condition(application)
+        .is_some_and(|it| it.status == ConditionStatus::True || it.reason.starts_with("no host in"))
 }
 
 /// Whether every gateway that is alive routes by the current table.
 pub(super) fn has_current_routes(app: &App) -> bool {
     let (version, observed) = (app.routing_version(), app.observed());
-    observed.gateways.values().all(|it| it.report.table >= version || app.age_ms(it.at) > app.timing.gateway_alive_ms())
+    observed
+        .gateways
+        .values()
+        .all(|it| it.report.table >= version || app.age_ms(it.at) > app.timing.gateway_alive_ms())
 }
 
 /// The application's canary, if it runs this release.
 pub(super) fn canary_of<'a>(application: &'a Application, release: &str) -> Option<&'a Canary> {
-    let runs_release = |canary: &&Canary| application.status.template(canary.revision).and_then(|it| it.release.as_ref()).is_some_and(|it| it.name == release);
+    let runs_release = |canary: &&Canary| {
+        application
+            .status
+            .template(canary.revision)
+            .and_then(|it| it.release.as_ref())
+            .is_some_and(|it| it.name == release)
+    };
     application.status.canary.as_ref().filter(runs_release)
 }
 
@@ -78,24 +92,45 @@ fn preview(operation: &Operation) -> CanaryTraffic {
 }
 
 /// Starts the release's instances beside the stable ones, and waits until all are ready.
-pub(super) async fn start(ctx: &mut Context, records: &Records, is_first: bool, operation: &mut Operation) -> ApiResult<Progress> {
+pub(super) async fn start(
+    ctx: &mut Context,
+    records: &Records,
+    is_first: bool,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
     let application = records.application()?;
-    let canary = canary_of(application, records.release.name()).filter(|it| it.traffic.cohorts == preview(operation).cohorts);
+    let canary = canary_of(application, records.release.name())
+        .filter(|it| it.traffic.cohorts == preview(operation).cohorts);
     if canary.is_none() && !is_first {
         let (template, mut next) = (Plan::new(&ctx.app, records).await?.spec.template(), application.clone());
         next.metadata.generation += 1;
-        let revision = next.status.revisions.iter().find(|it| it.template == template).map_or(next.metadata.generation, |it| it.number);
-        next.status.revisions.extend((revision == next.metadata.generation).then_some(InstanceRevision { number: revision, template }));
+        let revision = next
+            .status
+            .revisions
+            .iter()
+            .find(|it| it.template == template)
+            .map_or(next.metadata.generation, |it| it.number);
+        next.status.revisions.extend(
+            (revision == next.metadata.generation).then_some(InstanceRevision { number: revision, template }),
+        );
         next.status.canary = Some(Canary { revision, is_ready: false, traffic: preview(operation) });
         ctx.txn.save(&next)?;
-        operation.status.log("starting", format!("{} starts as revision {revision} in all data centers", records.release.name()), Timestamp::now());
+        operation.status.log(
+            "starting",
+            format!("{} starts as revision {revision} in all data centers", records.release.name()),
+            Timestamp::now(),
+        );
         return Ok(Progress::Waiting);
     }
-    let is_late = operation.status.step.as_ref().is_some_and(|step| step.since + FIRST_START_GRACE < Timestamp::now());
+    let is_late =
+        operation.status.step.as_ref().is_some_and(|step| step.since + FIRST_START_GRACE < Timestamp::now());
     if let Some(reason) = failure(application).filter(|_| !is_first || is_late) {
         return Err(rejected(reason));
     }
-    let is_initializing = ctx.app.cache().units.values().any(|it| it.spec.application == records.stage.application && it.status.phase == Phase::Initializing);
+    let is_initializing =
+        ctx.app.cache().units.values().any(|it| {
+            it.spec.application == records.stage.application && it.status.phase == Phase::Initializing
+        });
     let is_ready = canary.map_or_else(|| is_updated(application), |canary| canary.is_ready);
     Ok(if is_ready && !is_initializing { Progress::Done } else { wait(operation, "").await })
 }
@@ -105,25 +140,53 @@ pub(super) async fn probe(app: &App, records: &Records, operation: &mut Operatio
     let (spec, paths, cache) = (&records.application()?.spec, &records.stage.verify, app.cache());
     if !paths.is_empty() {
         if spec.hostnames.is_empty() && !spec.sdk {
-            return Err(rejected(format!("{} has no hostname at which to verify it", records.stage.application)));
+            return Err(rejected(format!(
+                "{} has no hostname at which to verify it",
+                records.stage.application
+            )));
         }
-        let host = app.hosts_nearest_first().into_iter().find(|host| spec.data_centers.contains(&host.spec.dc));
-        let gateway = host.and_then(|host| Some(host.spec.gateway_url(&cache.datacenters.get(&host.spec.dc)?.spec.gateway)));
+        let host =
+            app.hosts_nearest_first().into_iter().find(|host| spec.data_centers.contains(&host.spec.dc));
+        let gateway = host.and_then(|host| {
+            Some(host.spec.gateway_url(&cache.datacenters.get(&host.spec.dc)?.spec.gateway))
+        });
         // A gateway with an older table would send the requests to the stable version.
-        let Some(gateway) = gateway.filter(|_| has_current_routes(app)) else { return Ok(wait(operation, "").await) };
-        let client = anonymous_http_client(app.trust.ca.certificate()).map_err(ApiError::internal)?.https_only(false);
-        let client = client.redirect(reqwest::redirect::Policy::none()).timeout(PROBE_TIMEOUT).build().map_err(ApiError::internal)?;
+        let Some(gateway) = gateway.filter(|_| has_current_routes(app)) else {
+            return Ok(wait(operation, "").await);
+        };
+        let client =
+            anonymous_http_client(app.trust.ca.certificate()).map_err(ApiError::internal)?.https_only(false);
+        let client = client
+            .redirect(reqwest::redirect::Policy::none())
+            .timeout(PROBE_TIMEOUT)
+            .build()
+            .map_err(ApiError::internal)?;
         for path in paths {
-            let request = client.get(format!("{gateway}{path}")).header(HEADER_PREVIEW, &operation.metadata.uid);
-            let request = spec.hostnames.iter().filter(|name| *name != ANY_HOST).take(1).fold(request, |it, name| it.header(header::HOST, name));
+            let request =
+                client.get(format!("{gateway}{path}")).header(HEADER_PREVIEW, &operation.metadata.uid);
+            let request = spec
+                .hostnames
+                .iter()
+                .filter(|name| *name != ANY_HOST)
+                .take(1)
+                .fold(request, |it, name| it.header(header::HOST, name));
             match request.send().await {
                 Ok(response) if response.status().is_success() => {}
-                Ok(response) => return Err(rejected(format!("verification failed: {path} responded with {}", response.status()))),
+                Ok(response) => {
+                    return Err(rejected(format!(
+                        "verification failed: {path} responded with {}",
+                        response.status()
+                    )));
+                }
                 Err(error) => return Ok(wait(operation, chain(&error)).await),
             }
         }
     }
-    operation.status.log("verified", format!("all instances are ready, and {} paths responded with 2xx", paths.len()), Timestamp::now());
+    operation.status.log(
+        "verified",
+        format!("all instances are ready, and {} paths responded with 2xx", paths.len()),
+        Timestamp::now(),
+    );
     Ok(Progress::Done)
 }
 
@@ -133,7 +196,9 @@ pub(super) fn traffic(records: &Records, count: usize, window: u64, operation: &
     for step in records.stage.steps.iter().take(count) {
         traffic.percent = traffic.percent.max(step.percent);
         traffic.units.extend(step.units.clone());
-        traffic.cohorts.extend(step.cohorts.iter().filter_map(|name| records.pipeline.spec.cohorts.get(name)).cloned());
+        traffic
+            .cohorts
+            .extend(step.cohorts.iter().filter_map(|name| records.pipeline.spec.cohorts.get(name)).cloned());
     }
     traffic
 }
@@ -141,14 +206,22 @@ pub(super) fn traffic(records: &Records, count: usize, window: u64, operation: &
 async fn observe(app: &App, records: &Records, revision: u64, window: u64) -> ApiResult<Observation> {
     let (application, id) = (records.application()?, &records.stage.application);
     let mut seen = Observation { crash: failure(application), ..Observation::default() };
-    for sample in app.observed().gateways.values().filter_map(|it| it.report.canaries.get(id)).filter(|it| it.window == window) {
+    for sample in app
+        .observed()
+        .gateways
+        .values()
+        .filter_map(|it| it.report.canaries.get(id))
+        .filter(|it| it.window == window)
+    {
         seen.stable.add(&sample.stable);
         seen.canary.add(&sample.canary);
     }
     for check in &records.stage.analysis.checks {
         let mut values = [None; 2];
         for (value, operator) in values.iter_mut().zip(["=", "!="]) {
-            let query = check.query.replace("$instances", &format!("process=\"{id}\",revision{operator}\"{revision}\""));
+            let query = check
+                .query
+                .replace("$instances", &format!("process=\"{id}\",revision{operator}\"{revision}\""));
             *value = proxy::query(app, &query).await.filter(|all| all.len() == 1).map(|all| all[0]);
         }
         seen.checks.push(values);
@@ -157,18 +230,32 @@ async fn observe(app: &App, records: &Records, revision: u64, window: u64) -> Ap
 }
 
 /// Runs the canary steps. It keeps analyzing during a pause, and rolls back without waiting for anyone.
-pub(super) async fn analyze(ctx: &mut Context, records: &Records, mode: Mode, progress: &mut RolloutProgress, operation: &mut Operation) -> ApiResult<Progress> {
+pub(super) async fn analyze(
+    ctx: &mut Context,
+    records: &Records,
+    mode: Mode,
+    progress: &mut RolloutProgress,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
     let (app, application, steps) = (&ctx.app.clone(), records.application()?, &records.stage.steps);
-    let revision = canary_of(application, records.release.name()).ok_or_else(|| rejected("the canary was removed"))?.revision;
+    let revision = canary_of(application, records.release.name())
+        .ok_or_else(|| rejected("the canary was removed"))?
+        .revision;
     let (cache, count) = (app.cache(), progress.steps.len());
     let units = cache.units.values().filter(|unit| unit.spec.application == records.stage.application);
-    let epochs = units.map(|unit| 2 * unit.status.epoch.0 - u64::from(unit.status.phase == Phase::Serving && unit.status.epoch.0 > 0)).sum();
+    let epochs = units
+        .map(|unit| {
+            2 * unit.status.epoch.0
+                - u64::from(unit.status.phase == Phase::Serving && unit.status.epoch.0 > 0)
+        })
+        .sum();
     let baseline = count.checked_sub(2).map(|index| progress.steps[index].stable.clone()).unwrap_or_default();
     if let Some((current, step)) = progress.steps.last_mut().zip(steps.get(count.wrapping_sub(1))) {
         if current.epochs != epochs {
             current.restart(epochs, Timestamp::now());
             wait(operation, "a unit has changed its home, so the step's analysis starts again").await;
-            return route(ctx, application, traffic(records, count, current.window(), operation)).map(|()| Progress::Waiting);
+            return route(ctx, application, traffic(records, count, current.window(), operation))
+                .map(|()| Progress::Waiting);
         }
         tokio::time::sleep(ANALYSIS_INTERVAL).await;
         let seen = observe(app, records, revision, current.window()).await?;
@@ -176,7 +263,8 @@ pub(super) async fn analyze(ctx: &mut Context, records: &Records, mode: Mode, pr
             Decision::Wait(_) => return Ok(Progress::Waiting),
             Decision::Fail(reason) => {
                 log_verdict(operation, count, current, false);
-                operation.status.abort = Some(format!("rolled back at step {count} ({}): {reason}", current.description));
+                operation.status.abort =
+                    Some(format!("rolled back at step {count} ({}): {reason}", current.description));
                 return Ok(Progress::Waiting);
             }
             Decision::Pass if !current.is_passed => {
@@ -193,7 +281,11 @@ pub(super) async fn analyze(ctx: &mut Context, records: &Records, mode: Mode, pr
     let Some(step) = steps.get(count) else { return Ok(Progress::Done) };
     let mut next = StepAnalysis::new(step.describe(), epochs, Timestamp::now());
     next.is_passed = !step.has_customers();
-    operation.status.log("canary", format!("step {} of {}: {}", count + 1, steps.len(), next.description), next.started_at);
+    operation.status.log(
+        "canary",
+        format!("step {} of {}: {}", count + 1, steps.len(), next.description),
+        next.started_at,
+    );
     pause_if(next.is_passed && mode == Mode::Normal, operation);
     route(ctx, application, traffic(records, count + 1, next.window(), operation))?;
     progress.steps.push(next);
@@ -203,14 +295,24 @@ pub(super) async fn analyze(ctx: &mut Context, records: &Records, mode: Mode, pr
 fn pause_if(is_gate: bool, operation: &mut Operation) {
     if is_gate {
         operation.status.paused = true;
-        operation.status.log("paused", format!("waiting for `dujiang rollout promote {}`", operation.spec.target.name), Timestamp::now());
+        operation.status.log(
+            "paused",
+            format!("waiting for `dujiang rollout promote {}`", operation.spec.target.name),
+            Timestamp::now(),
+        );
     }
 }
 
 fn log_verdict(operation: &mut Operation, number: usize, step: &StepAnalysis, holds: bool) {
-    let [canary, stable] = [&step.canary, &step.stable].map(|it| format!("{} requests, {} errors, p95 ≤ {} ms", it.requests(), it.errors, it.p95_ms()));
+    let [canary, stable] = [&step.canary, &step.stable]
+        .map(|it| format!("{} requests, {} errors, p95 ≤ {} ms", it.requests(), it.errors, it.p95_ms()));
     let detail = format!("canary: {canary}; stable: {stable}");
     operation.status.log(if holds { "passed" } else { "regression" }, &detail, Timestamp::now());
-    let verdict = Verdict { name: format!("step {number}: {}", step.description), holds: Some(holds), unknown: false, detail };
+    let verdict = Verdict {
+        name: format!("step {number}: {}", step.description),
+        holds: Some(holds),
+        unknown: false,
+        detail,
+    };
     operation.status.events.last_mut().into_iter().for_each(|event| event.rules.push(verdict.clone()));
 }

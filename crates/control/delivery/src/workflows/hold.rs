@@ -6,9 +6,9 @@ use dujiang_api::operation::Operation;
 use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
-use dujiang_workflow::{Progress, Step};
 use dujiang_release::operation::LiftHold;
 use dujiang_release::pipeline::PipelineSpec;
+use dujiang_workflow::{Progress, Step};
 
 use crate::support::rejected;
 
@@ -24,9 +24,22 @@ impl Workflow for LiftHoldWorkflow {
     const ACTION: Option<Action> = Some(Action::ReleasesPromote);
     const EVIDENCE: bool = false;
 
-    async fn admit(ctx: &mut Context, _: &Caller, LiftHold { pipeline, stage }: &LiftHold) -> ApiResult<Admission> {
-        let holder = ctx.app.require::<PipelineSpec>(pipeline).await?.status.stages.remove(stage).and_then(|it| it.held_by);
-        let holder = holder.ok_or_else(|| rejected(format!("{stage} of {pipeline} has neither a paused rollout nor a hold")))?;
+    async fn admit(
+        ctx: &mut Context,
+        _: &Caller,
+        LiftHold { pipeline, stage }: &LiftHold,
+    ) -> ApiResult<Admission> {
+        let holder = ctx
+            .app
+            .require::<PipelineSpec>(pipeline)
+            .await?
+            .status
+            .stages
+            .remove(stage)
+            .and_then(|it| it.held_by);
+        let holder = holder.ok_or_else(|| {
+            rejected(format!("{stage} of {pipeline} has neither a paused rollout nor a hold"))
+        })?;
         Ok(Admission::new(format!("resume automatic promotion to {stage}, which {holder} rolled back")))
     }
 

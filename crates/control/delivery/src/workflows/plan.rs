@@ -111,7 +111,8 @@ impl Records {
 
     /// How long an approval may take, if the rollout needs one.
     pub(super) async fn approval(&self, app: &App, mode: Mode) -> ApiResult<Option<Duration>> {
-        Ok((mode == Mode::Normal && is_production(app, self.stage.environment.as_deref()).await?).then_some(APPROVAL_TTL))
+        Ok((mode == Mode::Normal && is_production(app, self.stage.environment.as_deref()).await?)
+            .then_some(APPROVAL_TTL))
     }
 
     /// Checks the order of the stages and the freeze windows.
@@ -121,15 +122,37 @@ impl Records {
             return Err(rejected(format!("{stage} already runs {name}")));
         }
         if mode == Mode::Rollback {
-            let is_previous = self.pipeline.status.stages.get(stage).is_some_and(|it| it.previous.as_deref() == Some(name));
-            return if is_previous { Ok(()) } else { Err(rejected(format!("{name} is not the previous release of {stage}; promote it instead"))) };
+            let is_previous =
+                self.pipeline.status.stages.get(stage).is_some_and(|it| it.previous.as_deref() == Some(name));
+            return if is_previous {
+                Ok(())
+            } else {
+                Err(rejected(format!("{name} is not the previous release of {stage}; promote it instead")))
+            };
         }
-        if let Some(previous) = self.pipeline.spec.stage(stage).map_err(rejected)?.1.filter(|previous| !status.is_verified(&previous.name)) {
-            return Err(rejected(format!("{name} is not verified in {0}; promote it to {0} first", previous.name)));
+        if let Some(previous) = self
+            .pipeline
+            .spec
+            .stage(stage)
+            .map_err(rejected)?
+            .1
+            .filter(|previous| !status.is_verified(&previous.name))
+        {
+            return Err(rejected(format!(
+                "{name} is not verified in {0}; promote it to {0} first",
+                previous.name
+            )));
         }
-        let windows = if self.approval(app, mode).await?.is_some() { app.resources.list::<FreezeWindowSpec>().await? } else { Vec::new() };
+        let windows = if self.approval(app, mode).await?.is_some() {
+            app.resources.list::<FreezeWindowSpec>().await?
+        } else {
+            Vec::new()
+        };
         match windows.iter().find(|window| window.spec.covers(self.pipeline.name(), Timestamp::now())) {
-            Some(it) => Err(rejected(format!("changes are frozen until {:.0} ({}); an operator can use --emergency", it.spec.until, it.spec.reason))),
+            Some(it) => Err(rejected(format!(
+                "changes are frozen until {:.0} ({}); an operator can use --emergency",
+                it.spec.until, it.spec.reason
+            ))),
             None => Ok(()),
         }
     }
@@ -143,27 +166,46 @@ pub(super) struct Plan {
 }
 
 impl Plan {
-    pub(super) async fn new(app: &App, Records { stage, release, application, .. }: &Records) -> ApiResult<Self> {
+    pub(super) async fn new(
+        app: &App,
+        Records { stage, release, application, .. }: &Records,
+    ) -> ApiResult<Self> {
         let metadata = artifacts::metadata(app, &release.spec).await?;
         let mut project = metadata.project().map_err(rejected)?;
         project.environment.clone_from(&stage.environment);
         project.hostnames = stage.hostnames.clone().unwrap_or(project.hostnames);
         project.services = stage.services.clone().unwrap_or(project.services);
         project.env.extend(stage.env.clone());
-        let template = InstanceTemplate { release: Some(release.spec.to_ref()), files: metadata.inline_files(), ..project.template() };
+        let template = InstanceTemplate {
+            release: Some(release.spec.to_ref()),
+            files: metadata.inline_files(),
+            ..project.template()
+        };
         let base = if let Some(application) = application {
             if application.spec.environment != stage.environment {
-                return Err(rejected(format!("{} is not in the environment of the stage {}", stage.application, stage.name)));
+                return Err(rejected(format!(
+                    "{} is not in the environment of the stage {}",
+                    stage.application, stage.name
+                )));
             }
             json!(application.spec)
         } else {
-            let port = free_port(&app.resources.list::<ApplicationSpec>().await?).ok_or_else(|| rejected("no port is free for another application"))?;
+            let port = free_port(&app.resources.list::<ApplicationSpec>().await?)
+                .ok_or_else(|| rejected("no port is free for another application"))?;
             initial_spec(port, &app.cache().datacenters.keys().map(DcId::as_str).collect::<Vec<_>>())
         };
-        let spec: ApplicationSpec = decode("spec", &with_fields(base, &project.fields(&template))).map_err(|error| vec![error])?;
+        let spec: ApplicationSpec =
+            decode("spec", &with_fields(base, &project.fields(&template))).map_err(|error| vec![error])?;
         if !release.spec.privileged {
-            let denied = |error: ApiError| rejected(format!("{} was not created with an operator certificate: {}", release.name(), error.0.detail));
-            check_privileges(&spec, application.as_ref().map(|it| &it.spec), has_isolation()).map_err(denied)?;
+            let denied = |error: ApiError| {
+                rejected(format!(
+                    "{} was not created with an operator certificate: {}",
+                    release.name(),
+                    error.0.detail
+                ))
+            };
+            check_privileges(&spec, application.as_ref().map(|it| &it.spec), has_isolation())
+                .map_err(denied)?;
         }
         Ok(Self { metadata, spec })
     }
@@ -173,7 +215,12 @@ impl Plan {
         records.check_admissible(app, mode).await?;
         let (plan, name) = (Self::new(app, records).await?, records.stage.application.as_str());
         put(app, name, &plan.spec).await?;
-        let stored = app.resources.get::<MigrationSetSpec>(name).await?.map(|set| set.spec.migrations).unwrap_or_default();
+        let stored = app
+            .resources
+            .get::<MigrationSetSpec>(name)
+            .await?
+            .map(|set| set.spec.migrations)
+            .unwrap_or_default();
         check_compatible(&plan.metadata.migrations().map_err(rejected)?, &stored).map_err(rejected)?;
         if mode == Mode::Rollback {
             return Ok((plan, Vec::new()));
@@ -181,7 +228,9 @@ impl Plan {
         let environment = records.stage.environment.clone();
         let running = match records.running() {
             // A damaged release must not block its replacement.
-            Some(running) => artifacts::metadata(app, &app.require::<ReleaseSpec>(running).await?.spec).await.ok(),
+            Some(running) => {
+                artifacts::metadata(app, &app.require::<ReleaseSpec>(running).await?.spec).await.ok()
+            }
             None => None,
         };
         let options = SourceOptions {
@@ -190,7 +239,9 @@ impl Plan {
             environment,
             previous_openapi: running.and_then(|running| running.openapi()),
         };
-        let subjects = subjects_of_resource(app, admission::new_object(name, plan.spec.clone()).to_document(), None).await?;
+        let subjects =
+            subjects_of_resource(app, admission::new_object(name, plan.spec.clone()).to_document(), None)
+                .await?;
         let findings = artifacts::check_standards(app, &plan.metadata, options, subjects).await?;
         Ok((plan, findings))
     }
@@ -201,15 +252,42 @@ impl Plan {
         let ReleaseSpec { provenance, tests, .. } = &release.spec;
         let mut parts = vec![format!("roll {name} out to {} ({})", stage.name, stage.application)];
         let running = app.resources.get::<ReleaseSpec>(records.running().unwrap_or("none")).await?;
-        let before = running.map(|it| format!("{:.12} ({}) → ", it.spec.provenance.commit, it.name())).unwrap_or_default();
+        let before = running
+            .map(|it| format!("{:.12} ({}) → ", it.spec.provenance.commit, it.name()))
+            .unwrap_or_default();
         parts.push(format!("commit {before}{:.12}, {} tests passed", provenance.commit, tests.passed));
         let (old, new) = (json!(application.as_ref().map(|it| &it.spec)), json!(self.spec));
-        let fields: std::collections::BTreeSet<_> = [&old, &new].into_iter().filter_map(Value::as_object).flat_map(|it| it.keys()).collect();
-        let changed = fields.into_iter().filter(|field| application.is_some() && *field != "release" && old[field] != new[field]);
-        parts.extend(changed.map(|field| format!("{field}: {:.120} → {:.120}", old[field].to_string(), new[field].to_string())));
-        let stored = app.resources.get::<MigrationSetSpec>(stage.application.as_str()).await?.map(|set| set.spec.migrations).unwrap_or_default();
-        for migration in self.metadata.migrations().map_err(rejected)?.iter().filter(|it| !stored.contains(it)).rev().take(10).collect::<Vec<_>>().into_iter().rev() {
-            parts.push(format!("{} migration {}", if migration.is_contract() { "contract" } else { "expand" }, migration.version));
+        let fields: std::collections::BTreeSet<_> =
+            [&old, &new].into_iter().filter_map(Value::as_object).flat_map(|it| it.keys()).collect();
+        let changed = fields
+            .into_iter()
+            .filter(|field| application.is_some() && *field != "release" && old[field] != new[field]);
+        parts.extend(changed.map(|field| {
+            format!("{field}: {:.120} → {:.120}", old[field].to_string(), new[field].to_string())
+        }));
+        let stored = app
+            .resources
+            .get::<MigrationSetSpec>(stage.application.as_str())
+            .await?
+            .map(|set| set.spec.migrations)
+            .unwrap_or_default();
+        for migration in self
+            .metadata
+            .migrations()
+            .map_err(rejected)?
+            .iter()
+            .filter(|it| !stored.contains(it))
+            .rev()
+            .take(10)
+            .collect::<Vec<_>>()
+            .into_iter()
+            .rev()
+        {
+            parts.push(format!(
+                "{} migration {}",
+                if migration.is_contract() { "contract" } else { "expand" },
+                migration.version
+            ));
         }
         Ok(parts.join("; "))
     }

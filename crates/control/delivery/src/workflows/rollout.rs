@@ -6,21 +6,21 @@ use std::marker::PhantomData;
 
 use async_trait::async_trait;
 use dujiang_access::Action;
-use dujiang_api::operation::Operation;
-use dujiang_apiserver::caller::Caller;
-use dujiang_apiserver::error::ApiResult;
-use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
-use dujiang_workflow::{Progress, Step};
+use dujiang_api::Code;
 use dujiang_api::canary::CanaryTraffic;
 use dujiang_api::instances::DataCenterInstances;
+use dujiang_api::operation::Operation;
 use dujiang_api::operation::Verdict;
 use dujiang_api::platform::{Application, ApplicationSpec};
-use dujiang_api::Code;
 use dujiang_apiserver::App;
+use dujiang_apiserver::caller::Caller;
 use dujiang_apiserver::error::ApiError;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
 use dujiang_release::dora::{DEPLOYMENTS_MAX, Deployment};
 use dujiang_release::operation::{RolloutProgress, SUPERSEDED, rollout_of};
 use dujiang_release::release::{Release, ReleaseSpec, StageOutcome, StageRecord};
+use dujiang_workflow::{Progress, Step};
 use jiff::Timestamp;
 use serde_json::json;
 
@@ -73,19 +73,36 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
         let (app, preamble) = (&ctx.app, params.preamble()?);
         let records = Records::load(app, params.names()).await?;
         // An emergency replaces a request that awaits approval.
-        let is_same = |it: &&Operation| rollout_of(&it.spec).is_some_and(|it| (&*it.release, &*it.stage) == params.names()) && it.spec.is::<P>();
+        let is_same = |it: &&Operation| {
+            rollout_of(&it.spec).is_some_and(|it| (&*it.release, &*it.stage) == params.names())
+                && it.spec.is::<P>()
+        };
         if let Some(other) = ctx.active.iter().find(is_same) {
             return Err(rejected(format!("{} already rolls this release out", other.name())));
         }
         let (plan, findings) = Plan::checked(app, &records, P::MODE).await?;
         let mut summary = preamble + &plan.describe(app, &records).await?;
-        summary.extend(findings.iter().take(QUOTED_FINDINGS_MAX).flat_map(|finding| ["; warning: ".to_owned(), finding.to_string()]));
+        summary.extend(
+            findings
+                .iter()
+                .take(QUOTED_FINDINGS_MAX)
+                .flat_map(|finding| ["; warning: ".to_owned(), finding.to_string()]),
+        );
         Ok(Admission::new(summary).approval(records.approval(app, P::MODE).await?))
     }
 
-    async fn run(ctx: &mut Context, params: &P, step: RolloutStep, operation: &mut Operation) -> ApiResult<Progress> {
-        let is_sibling = |it: &Operation| it.spec.target == operation.spec.target && rollout_of(&it.spec).is_some_and(|it| it.stage == params.names().1);
-        let ([older, newer], mut progress) = (competitors(&ctx.app, operation, is_sibling), result_of::<RolloutProgress>(operation));
+    async fn run(
+        ctx: &mut Context,
+        params: &P,
+        step: RolloutStep,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
+        let is_sibling = |it: &Operation| {
+            it.spec.target == operation.spec.target
+                && rollout_of(&it.spec).is_some_and(|it| it.stage == params.names().1)
+        };
+        let ([older, newer], mut progress) =
+            (competitors(&ctx.app, operation, is_sibling), result_of::<RolloutProgress>(operation));
         if let Some(newer) = newer.filter(|_| step < RolloutStep::Finalize && progress.migration.is_none()) {
             return Err(rejected(format!("{SUPERSEDED} {}", newer.name())));
         }
@@ -98,7 +115,11 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
         match advance::<P>(ctx, params, step, &mut progress, operation).await {
             // The engine would retry the step until its timeout.
             Err(error) if step >= RolloutStep::Finalize && error.0.status < 500 => {
-                operation.status.fail("failed", format!("{}; the release keeps serving", error.0.detail), Timestamp::now());
+                operation.status.fail(
+                    "failed",
+                    format!("{}; the release keeps serving", error.0.detail),
+                    Timestamp::now(),
+                );
                 Ok(Progress::Waiting)
             }
             outcome => {
@@ -111,11 +132,21 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
     async fn undo(ctx: &mut Context, _: &P, _: RolloutStep) -> ApiResult<()> {
         let applications = ctx.app.resources.list::<ApplicationSpec>().await?;
         // The canary is found by its preview token, because the stage may have been changed or deleted.
-        let is_own = |it: &Application| it.status.canary.as_ref().is_some_and(|canary| canary.traffic.cohorts.first() == Some(&canary::preview_cohort(&ctx.operation_uid)));
+        let is_own = |it: &Application| {
+            it.status.canary.as_ref().is_some_and(|canary| {
+                canary.traffic.cohorts.first() == Some(&canary::preview_cohort(&ctx.operation_uid))
+            })
+        };
         let Some(application) = applications.into_iter().find(is_own) else { return Ok(()) };
         if is_last_healthy_copy(&ctx.app, &application) {
             tokio::time::sleep(std::time::Duration::from_secs(1)).await;
-            return Err(ApiError::new(Code::UnitUnavailable, format!("the canary of {} keeps serving until a stable instance is ready", application.name())));
+            return Err(ApiError::new(
+                Code::UnitUnavailable,
+                format!(
+                    "the canary of {} keeps serving until a stable instance is ready",
+                    application.name()
+                ),
+            ));
         }
         canary::remove(ctx, application)
     }
@@ -123,13 +154,30 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
 
 /// Whether customers use a ready canary while no stable instance is ready.
 fn is_last_healthy_copy(app: &App, application: &Application) -> bool {
-    let Some(canary) = application.status.canary.as_ref().filter(|it| it.is_ready && it.traffic.window > 0) else { return false };
+    let Some(canary) = application.status.canary.as_ref().filter(|it| it.is_ready && it.traffic.window > 0)
+    else {
+        return false;
+    };
     let observed = app.observed();
-    let mut instances = observed.agents.values().filter(|it| app.age_ms(it.at) <= app.timing.fresh_ms).flat_map(|it| &it.report.instances);
-    !instances.any(|(name, it)| name.rsplit_once('-').is_some_and(|(of, _)| of == application.name()) && it.ready && ![0, canary.revision].contains(&it.revision))
+    let mut instances = observed
+        .agents
+        .values()
+        .filter(|it| app.age_ms(it.at) <= app.timing.fresh_ms)
+        .flat_map(|it| &it.report.instances);
+    !instances.any(|(name, it)| {
+        name.rsplit_once('-').is_some_and(|(of, _)| of == application.name())
+            && it.ready
+            && ![0, canary.revision].contains(&it.revision)
+    })
 }
 
-async fn advance<P: RolloutRequest>(ctx: &mut Context, params: &P, step: RolloutStep, progress: &mut RolloutProgress, operation: &mut Operation) -> ApiResult<Progress> {
+async fn advance<P: RolloutRequest>(
+    ctx: &mut Context,
+    params: &P,
+    step: RolloutStep,
+    progress: &mut RolloutProgress,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
     let (app, is_rollback) = (&ctx.app.clone(), P::MODE == Mode::Rollback);
     let mut records = Records::load(app, params.names()).await?;
     match step {
@@ -144,12 +192,18 @@ async fn advance<P: RolloutRequest>(ctx: &mut Context, params: &P, step: Rollout
         }
         RolloutStep::Start => return canary::start(ctx, &records, progress.is_first, operation).await,
         RolloutStep::Verify => return canary::probe(app, &records, operation).await,
-        RolloutStep::Analyze if !progress.is_first && !is_rollback => return canary::analyze(ctx, &records, P::MODE, progress, operation).await,
+        RolloutStep::Analyze if !progress.is_first && !is_rollback => {
+            return canary::analyze(ctx, &records, P::MODE, progress, operation).await;
+        }
         RolloutStep::Analyze if operation.status.paused => return Ok(wait(operation, "").await),
         RolloutStep::Switch if !progress.is_first => return switch(ctx, &records, operation).await,
         RolloutStep::Finalize => return finalize(ctx, records, is_rollback, progress, operation).await,
         RolloutStep::Record => {
-            operation.status.log("completed", format!("{} is verified in {}", records.release.name(), records.stage.name), Timestamp::now());
+            operation.status.log(
+                "completed",
+                format!("{} is verified in {}", records.release.name(), records.stage.name),
+                Timestamp::now(),
+            );
             record(ctx, records.release, &records.stage.name, StageOutcome::Verified, operation)?;
         }
         _ => {}
@@ -158,37 +212,73 @@ async fn advance<P: RolloutRequest>(ctx: &mut Context, params: &P, step: Rollout
 }
 
 /// Repeats the checks of the request, and creates the application or its database if they are missing.
-async fn check(ctx: &mut Context, records: &Records, mode: Mode, progress: &mut RolloutProgress, operation: &mut Operation) -> ApiResult<()> {
+async fn check(
+    ctx: &mut Context,
+    records: &Records,
+    mode: Mode,
+    progress: &mut RolloutProgress,
+    operation: &mut Operation,
+) -> ApiResult<()> {
     let (app, name) = (&ctx.app.clone(), records.stage.application.as_str());
     if records.approval(app, mode).await?.is_some() && operation.status.approval.is_none() {
-        return Err(rejected(format!("{} is no longer in the dev/test zone; request the promotion again", records.stage.name)));
+        return Err(rejected(format!(
+            "{} is no longer in the dev/test zone; request the promotion again",
+            records.stage.name
+        )));
     }
     let (plan, findings) = Plan::checked(app, records, mode).await?;
     match &records.application {
         None => ctx.txn = put(app, name, &plan.spec).await?,
-        Some(it) if plan.spec.database && !it.spec.database => ctx.txn = put(app, name, &ApplicationSpec { database: true, ..it.spec.clone() }).await?,
+        Some(it) if plan.spec.database && !it.spec.database => {
+            ctx.txn = put(app, name, &ApplicationSpec { database: true, ..it.spec.clone() }).await?;
+        }
         Some(_) => {}
     }
-    progress.is_first = records.application.as_ref().is_none_or(|it| it.spec.template() == plan.spec.template());
-    (progress.application, progress.previous) = (name.to_owned(), records.running().filter(|it| *it != records.release.name()).map(str::to_owned));
+    progress.is_first =
+        records.application.as_ref().is_none_or(|it| it.spec.template() == plan.spec.template());
+    (progress.application, progress.previous) =
+        (name.to_owned(), records.running().filter(|it| *it != records.release.name()).map(str::to_owned));
     let ReleaseSpec { digest, provenance, tests, .. } = &records.release.spec;
-    let verdict = |name: &str, detail: String| Verdict { name: name.to_owned(), holds: Some(true), unknown: false, detail };
-    let mut rules = vec![verdict("signature", format!("{digest}, built from {} with {} passed tests", provenance.commit, tests.passed))];
-    rules.extend((mode != Mode::Rollback).then(|| verdict("standards", format!("no enforced standard is violated; {} warnings", findings.len()))));
-    operation.status.log("checked", format!("{} has a valid signature: {digest}", records.release.name()), Timestamp::now());
+    let verdict = |name: &str, detail: String| Verdict {
+        name: name.to_owned(),
+        holds: Some(true),
+        unknown: false,
+        detail,
+    };
+    let mut rules = vec![verdict(
+        "signature",
+        format!("{digest}, built from {} with {} passed tests", provenance.commit, tests.passed),
+    )];
+    rules.extend((mode != Mode::Rollback).then(|| {
+        verdict("standards", format!("no enforced standard is violated; {} warnings", findings.len()))
+    }));
+    operation.status.log(
+        "checked",
+        format!("{} has a valid signature: {digest}", records.release.name()),
+        Timestamp::now(),
+    );
     operation.status.events.last_mut().into_iter().for_each(|event| event.rules.clone_from(&rules));
     Ok(())
 }
 
 async fn switch(ctx: &mut Context, records: &Records, operation: &mut Operation) -> ApiResult<Progress> {
     let application = records.application()?;
-    let current = canary::canary_of(application, records.release.name()).ok_or_else(|| rejected("the canary was removed"))?;
+    let current = canary::canary_of(application, records.release.name())
+        .ok_or_else(|| rejected("the canary was removed"))?;
     if let Some(reason) = canary::failure(application) {
         return Err(rejected(reason));
     }
     if current.is_ready && current.traffic.percent < 100 {
-        canary::route(ctx, application, CanaryTraffic { percent: 100, window: current.traffic.window.max(1), ..current.traffic.clone() })?;
-        operation.status.log("switching", format!("all customers use {}", records.release.name()), Timestamp::now());
+        canary::route(
+            ctx,
+            application,
+            CanaryTraffic { percent: 100, window: current.traffic.window.max(1), ..current.traffic.clone() },
+        )?;
+        operation.status.log(
+            "switching",
+            format!("all customers use {}", records.release.name()),
+            Timestamp::now(),
+        );
         return Ok(Progress::Waiting);
     }
     if !current.is_ready || !canary::has_current_routes(&ctx.app) {
@@ -196,14 +286,24 @@ async fn switch(ctx: &mut Context, records: &Records, operation: &mut Operation)
     }
     let spec = Plan::new(&ctx.app, records).await?.spec;
     if application.status.template(current.revision) != Some(&spec.template()) {
-        return Err(rejected(format!("the stage {} has changed during the rollout; promote the release again", records.stage.name)));
+        return Err(rejected(format!(
+            "the stage {} has changed during the rollout; promote the release again",
+            records.stage.name
+        )));
     }
     ctx.txn = put(&ctx.app, application.name(), &spec).await?;
     Ok(Progress::Done)
 }
 
-async fn finalize(ctx: &mut Context, mut records: Records, is_rollback: bool, progress: &RolloutProgress, operation: &mut Operation) -> ApiResult<Progress> {
-    let (mut application, now, stage) = (records.application()?.clone(), Timestamp::now(), records.stage.name.clone());
+async fn finalize(
+    ctx: &mut Context,
+    mut records: Records,
+    is_rollback: bool,
+    progress: &RolloutProgress,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
+    let (mut application, now, stage) =
+        (records.application()?.clone(), Timestamp::now(), records.stage.name.clone());
     let failure = canary::failure(&application);
     if failure.is_none() && !canary::is_updated(&application) {
         return Ok(wait(operation, "").await);
@@ -211,12 +311,26 @@ async fn finalize(ctx: &mut Context, mut records: Records, is_rollback: bool, pr
     if failure.is_none() {
         // A data center that is down must not return with the old release, because the schema may be contracted by then.
         for dc in &application.spec.data_centers {
-            let serving = application.status.canary_in(dc).or_else(|| Some(application.status.instances_in(dc).serving.successor(application.status.canary.as_ref()?.revision)));
-            application.status.data_centers.extend(serving.map(|serving| (dc.clone(), DataCenterInstances { serving, idle: None })));
+            let serving = application.status.canary_in(dc).or_else(|| {
+                Some(
+                    application
+                        .status
+                        .instances_in(dc)
+                        .serving
+                        .successor(application.status.canary.as_ref()?.revision),
+                )
+            });
+            application
+                .status
+                .data_centers
+                .extend(serving.map(|serving| (dc.clone(), DataCenterInstances { serving, idle: None })));
         }
     }
     canary::remove(ctx, application)?;
-    let (is_last, status) = (records.pipeline.spec.stages.last().is_some_and(|last| last.name == stage), &mut records.pipeline.status);
+    let (is_last, status) = (
+        records.pipeline.spec.stages.last().is_some_and(|last| last.name == stage),
+        &mut records.pipeline.status,
+    );
     let state = status.stages.entry(stage.clone()).or_default();
     let replaced = match &progress.previous {
         Some(previous) => ctx.app.resources.get::<ReleaseSpec>(previous).await?,
@@ -224,27 +338,57 @@ async fn finalize(ctx: &mut Context, mut records: Records, is_rollback: bool, pr
     };
     if is_rollback {
         state.previous = None;
-        let faulty = status.deployments.iter_mut().rev().find(|it| is_last && Some(&it.release) == progress.previous.as_ref());
-        faulty.into_iter().for_each(|it| it.recovery_s = Some(now.duration_since(it.at).as_secs()));
-        replaced.into_iter().try_for_each(|replaced| record(ctx, replaced, &stage, StageOutcome::RolledBack, operation))?;
+        let faulty = status
+            .deployments
+            .iter_mut()
+            .rev()
+            .find(|it| is_last && Some(&it.release) == progress.previous.as_ref());
+        if let Some(it) = faulty {
+            it.recovery_s = Some(now.duration_since(it.at).as_secs());
+        }
+        replaced
+            .into_iter()
+            .try_for_each(|replaced| record(ctx, replaced, &stage, StageOutcome::RolledBack, operation))?;
     } else {
-        state.previous = replaced.filter(|it| it.status.is_verified(&stage)).map(|it| it.metadata.name).or(state.previous.take());
+        state.previous = replaced
+            .filter(|it| it.status.is_verified(&stage))
+            .map(|it| it.metadata.name)
+            .or(state.previous.take());
         state.held_by.take_if(|_| operation.spec.requested_by != "controller");
-        let lead_time_s = Some(now.duration_since(records.release.spec.provenance.committed_at).as_secs().max(0));
+        let lead_time_s =
+            Some(now.duration_since(records.release.spec.provenance.committed_at).as_secs().max(0));
         let at = progress.steps.first().map_or(now, |step| step.started_at);
-        status.deployments.extend(is_last.then(|| Deployment { release: records.release.metadata.name.clone(), at, lead_time_s, recovery_s: None }));
+        status.deployments.extend(is_last.then(|| Deployment {
+            release: records.release.metadata.name.clone(),
+            at,
+            lead_time_s,
+            recovery_s: None,
+        }));
         status.deployments.drain(..status.deployments.len().saturating_sub(DEPLOYMENTS_MAX));
     }
     ctx.txn.save(&records.pipeline)?;
     if let Some(reason) = failure {
-        operation.status.fail("failed", format!("{reason}; the old instances keep serving where they have not been replaced"), now);
+        operation.status.fail(
+            "failed",
+            format!("{reason}; the old instances keep serving where they have not been replaced"),
+            now,
+        );
         return Ok(Progress::Waiting);
     }
     operation.status.log("final", format!("only {} runs in {stage}", records.release.name()), now);
     Ok(Progress::Done)
 }
 
-fn record(ctx: &mut Context, mut release: Release, stage: &str, outcome: StageOutcome, operation: &Operation) -> ApiResult<()> {
-    release.status.stages.insert(stage.to_owned(), StageRecord { outcome, operation: Some(operation.name().to_owned()), at: Timestamp::now() });
+fn record(
+    ctx: &mut Context,
+    mut release: Release,
+    stage: &str,
+    outcome: StageOutcome,
+    operation: &Operation,
+) -> ApiResult<()> {
+    release.status.stages.insert(
+        stage.to_owned(),
+        StageRecord { outcome, operation: Some(operation.name().to_owned()), at: Timestamp::now() },
+    );
     Ok(ctx.txn.save(&release)?)
 }

@@ -3,19 +3,19 @@
 //! The host is recorded before the build starts, and starts each run at most once. A second leader therefore repeats no step.
 
 use async_trait::async_trait;
+use axum::http::Method;
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
+use dujiang_apiserver::App;
 use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::ApiError;
 use dujiang_apiserver::error::ApiResult;
 use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
-use dujiang_workflow::{Progress, Step};
-use axum::http::Method;
-use dujiang_apiserver::App;
-use dujiang_apiserver::error::ApiError;
 use dujiang_release::build::{BuildProgress, BuildRequest};
 use dujiang_release::operation::RunPipeline;
 use dujiang_release::pipeline::{GIT_TOKEN, Pipeline, PipelineSpec, WEBHOOK_SECRET};
 use dujiang_release::project::RUN_SECONDS_MAX;
+use dujiang_workflow::{Progress, Step};
 use jiff::{SignedDuration, Timestamp};
 use serde_json::json;
 
@@ -53,35 +53,66 @@ impl Workflow for RunWorkflow {
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &RunPipeline) -> ApiResult<Admission> {
         if params.commit.is_some() {
-            return Err(ApiError::invalid("params.commit: a run always builds the head of the pipeline's branch"));
+            return Err(ApiError::invalid(
+                "params.commit: a run always builds the head of the pipeline's branch",
+            ));
         }
-        let repository = source::repository(&ctx.app, &ctx.app.require::<PipelineSpec>(&params.pipeline).await?).await?;
+        let repository =
+            source::repository(&ctx.app, &ctx.app.require::<PipelineSpec>(&params.pipeline).await?).await?;
         source::check_queue(&ctx.app, &params.pipeline)?;
         Ok(Admission::new(format!("build the head of {}", repository.source.branch)))
     }
 
-    async fn run(ctx: &mut Context, params: &RunPipeline, step: RunStep, operation: &mut Operation) -> ApiResult<Progress> {
+    async fn run(
+        ctx: &mut Context,
+        params: &RunPipeline,
+        step: RunStep,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
         let (app, mut progress) = (&ctx.app.clone(), result_of::<BuildProgress>(operation));
-        let (pipeline, path) = (app.require::<PipelineSpec>(&params.pipeline).await?, format!("{}/{}", params.pipeline, operation.name()));
+        let (pipeline, path) = (
+            app.require::<PipelineSpec>(&params.pipeline).await?,
+            format!("{}/{}", params.pipeline, operation.name()),
+        );
         let (host, commit) = (progress.host.clone(), progress.commit.clone());
         let outcome = match step {
             RunStep::Assign => {
-                let is_sibling = |other: &Operation| other.spec.is::<RunPipeline>() && other.spec.target == operation.spec.target;
+                let is_sibling = |other: &Operation| {
+                    other.spec.is::<RunPipeline>() && other.spec.target == operation.spec.target
+                };
                 if let [Some(older), _] = competitors(app, operation, is_sibling) {
                     return Ok(wait(operation, format!("queued behind {}", older.name())).await);
                 }
                 progress.host = source::build_host(app, &params.pipeline)?.to_string();
-                progress.commit = if let Some(commit) = &params.commit { commit.clone() } else { source::resolve(app, &pipeline).await? };
-                operation.status.log("assigned", format!("{} builds {}", progress.host, progress.commit), Timestamp::now());
-                source::report_status(app, &params.pipeline, &progress.commit, "pending", operation.name()).await;
+                progress.commit = if let Some(commit) = &params.commit {
+                    commit.clone()
+                } else {
+                    source::resolve(app, &pipeline).await?
+                };
+                operation.status.log(
+                    "assigned",
+                    format!("{} builds {}", progress.host, progress.commit),
+                    Timestamp::now(),
+                );
+                source::report_status(app, &params.pipeline, &progress.commit, "pending", operation.name())
+                    .await;
                 Progress::Done
             }
-            RunStep::Start => match source::call(app, &host, Method::PUT, &path, Some(&json!(request(app, pipeline, commit).await?))).await {
+            RunStep::Start => match source::call(
+                app,
+                &host,
+                Method::PUT,
+                &path,
+                Some(&json!(request(app, pipeline, commit).await?)),
+            )
+            .await
+            {
                 Ok(true) => Progress::Done,
                 Ok(false) => wait(operation, format!("{host} is busy with other runs")).await,
                 Err(cause) => return unreachable(operation, &host, &cause).await,
             },
-            RunStep::Build => match source::call::<BuildProgress>(app, &host, Method::GET, &path, None).await {
+            RunStep::Build => match source::call::<BuildProgress>(app, &host, Method::GET, &path, None).await
+            {
                 Ok(reported) => {
                     for started in reported.steps.iter().skip(progress.steps.len()) {
                         operation.status.log("step", &started.name, Timestamp::now());
@@ -96,11 +127,19 @@ impl Workflow for RunWorkflow {
                 Err(cause) => return unreachable(operation, &host, &cause).await,
             },
             RunStep::Release => {
-                let package = match source::send(app, &host, Method::GET, &format!("{path}/package"), None).await {
-                    Ok(response) => artifacts::receive(app, response.bytes_stream()).await?,
-                    Err(cause) => return unreachable(operation, &host, &cause).await,
-                };
-                let release = artifacts::create(app, &params.pipeline, package, operation.name(), pipeline.status.privileged).await?;
+                let package =
+                    match source::send(app, &host, Method::GET, &format!("{path}/package"), None).await {
+                        Ok(response) => artifacts::receive(app, response.bytes_stream()).await?,
+                        Err(cause) => return unreachable(operation, &host, &cause).await,
+                    };
+                let release = artifacts::create(
+                    app,
+                    &params.pipeline,
+                    package,
+                    operation.name(),
+                    pipeline.status.privileged,
+                )
+                .await?;
                 let digest = release.digest.clone();
                 let (name, txn) = artifacts::number(app, release).await?;
                 operation.status.log("released", format!("{name} is {digest}"), Timestamp::now());
@@ -114,15 +153,26 @@ impl Workflow for RunWorkflow {
 }
 
 async fn request(app: &App, mut pipeline: Pipeline, commit: String) -> ApiResult<BuildRequest> {
-    let (repository, mut secrets) = (source::repository(app, &pipeline).await?, source::secrets(app, pipeline.name()).await?);
+    let (repository, mut secrets) =
+        (source::repository(app, &pipeline).await?, source::secrets(app, pipeline.name()).await?);
     secrets.retain(|name, _| ![GIT_TOKEN, WEBHOOK_SECRET].contains(&name.as_str()));
     let environment = pipeline.spec.stages.pop().and_then(|stage| stage.environment);
-    Ok(BuildRequest { repository, commit, secrets, rulebook: json!(dujiang_compliance::rulebook(app).await?), environment })
+    Ok(BuildRequest {
+        repository,
+        commit,
+        secrets,
+        rulebook: json!(dujiang_compliance::rulebook(app).await?),
+        environment,
+    })
 }
 
 async fn unreachable(operation: &mut Operation, host: &str, cause: &str) -> ApiResult<Progress> {
     let reason = format!("{host} does not respond");
-    let is_lost = operation.status.events.last().is_some_and(|last| last.reason == reason && last.at + HOST_TIMEOUT < Timestamp::now());
+    let is_lost = operation
+        .status
+        .events
+        .last()
+        .is_some_and(|last| last.reason == reason && last.at + HOST_TIMEOUT < Timestamp::now());
     if is_lost {
         return Err(rejected(format!("{reason}: {cause}; start another run")));
     }

@@ -22,7 +22,13 @@ const LOCK_TIMEOUT_MS: u32 = 500;
 const WAVE_SIZE: u16 = 8;
 
 /// `is_final` includes the contract migrations.
-pub(super) async fn migrate(ctx: &mut Context, records: &Records, is_final: bool, progress: &mut RolloutProgress, operation: &mut Operation) -> ApiResult<Progress> {
+pub(super) async fn migrate(
+    ctx: &mut Context,
+    records: &Records,
+    is_final: bool,
+    progress: &mut RolloutProgress,
+    operation: &mut Operation,
+) -> ApiResult<Progress> {
     let (app, id) = (&ctx.app.clone(), &records.stage.application);
     if let Some(name) = progress.migration.clone() {
         let child = app.require::<OperationSpec>(&name).await?.status;
@@ -33,13 +39,22 @@ pub(super) async fn migrate(ctx: &mut Context, records: &Records, is_final: bool
         progress.migration.take_if(|_| child.state.is_finished());
         return Ok(if child.state.is_finished() { Progress::Done } else { wait(operation, "").await });
     }
-    let mut migrations = artifacts::metadata(app, &records.release.spec).await?.migrations().map_err(rejected)?;
+    let mut migrations =
+        artifacts::metadata(app, &records.release.spec).await?.migrations().map_err(rejected)?;
     if migrations.is_empty() {
         return Ok(Progress::Done);
     }
-    let phases: Vec<Phase> = app.cache().units.values().filter(|it| it.spec.application == *id).map(|it| it.status.phase.clone()).collect();
+    let phases: Vec<Phase> = app
+        .cache()
+        .units
+        .values()
+        .filter(|it| it.spec.application == *id)
+        .map(|it| it.status.phase.clone())
+        .collect();
     if phases.is_empty() && !records.application()?.spec.database {
-        return Err(rejected(format!("the release has migrations, but {id} has no database; set `database: true`")));
+        return Err(rejected(format!(
+            "the release has migrations, but {id} has no database; set `database: true`"
+        )));
     }
     if phases.is_empty() || phases.contains(&Phase::Initializing) {
         return Ok(wait(operation, "creating the database").await);
@@ -62,15 +77,37 @@ pub(super) async fn migrate(ctx: &mut Context, records: &Records, is_final: bool
         return Ok(Progress::Done);
     }
     let Some(set) = stored.filter(|set| set.spec.migrations == migrations) else {
-        ctx.txn = admission::prepare(app, MigrationSetSpec::PLURAL, id.as_str(), &json!({"spec": MigrationSetSpec { migrations }})).await?;
-        operation.status.log("migrations", format!("{id} is to have the schema version {last}"), Timestamp::now());
+        ctx.txn = admission::prepare(
+            app,
+            MigrationSetSpec::PLURAL,
+            id.as_str(),
+            &json!({"spec": MigrationSetSpec { migrations }}),
+        )
+        .await?;
+        operation.status.log(
+            "migrations",
+            format!("{id} is to have the schema version {last}"),
+            Timestamp::now(),
+        );
         return Ok(Progress::Waiting);
     };
-    let plan = MigrationPlan { application: id.clone(), revision: set.metadata.revision, lock_timeout_ms: LOCK_TIMEOUT_MS };
-    let spec = OperationSpec::new(&FleetOperation { selector: String::new(), job: FleetJob::Migrate(plan), wave_size: WAVE_SIZE });
+    let plan = MigrationPlan {
+        application: id.clone(),
+        revision: set.metadata.revision,
+        lock_timeout_ms: LOCK_TIMEOUT_MS,
+    };
+    let spec = OperationSpec::new(&FleetOperation {
+        selector: String::new(),
+        job: FleetJob::Migrate(plan),
+        wave_size: WAVE_SIZE,
+    });
     let child = child_operation(operation, spec, &format!("migrate {id} to version {last}"));
     ctx.txn.save(&child)?;
-    operation.status.log(if is_final { "contract" } else { "expand" }, format!("{} migrates {id} to version {last}", child.name()), Timestamp::now());
+    operation.status.log(
+        if is_final { "contract" } else { "expand" },
+        format!("{} migrates {id} to version {last}", child.name()),
+        Timestamp::now(),
+    );
     progress.migration = Some(child.metadata.name);
     Ok(Progress::Waiting)
 }

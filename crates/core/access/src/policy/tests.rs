@@ -49,9 +49,9 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         | Action::DatabasesList
         | Action::EvidenceRead => !role.is_tenant_role(),
         Action::ReportsRead => !role.is_tenant_role() && role != Role::ApplicationTeam,
-        Action::ReleasesCreate | Action::ReleasesPromote => matches!(role, Role::Operator | Role::ApplicationTeam),
-        Action::ReleasesEmergency => role == Role::Operator,
-        Action::WebhooksReceive => false,
+        Action::ReleasesCreate | Action::ReleasesPromote => {
+            matches!(role, Role::Operator | Role::ApplicationTeam)
+        }
         Action::DatabasesRead => matches!(role, Role::Operator | Role::Auditor),
         Action::LogsRead => matches!(role, Role::Operator | Role::ApplicationTeam | Role::Auditor),
         Action::ResourcesWrite | Action::ResourcesDelete | Action::ApplicationsRun => {
@@ -80,11 +80,14 @@ fn table(role: Role, action: Action, kind: &str) -> bool {
         | Action::AlertsSilence
         | Action::PreflightChecksCreate
         | Action::EvidenceCreate
+        | Action::ReleasesEmergency
         | Action::StoreCompact => role == Role::Operator,
         Action::OperationsApprove | Action::OperationsReject => role == Role::Approver,
-        Action::HostsJoin | Action::CertificatesIssue | Action::AgentsReport | Action::GatewaysReport => {
-            false
-        }
+        Action::WebhooksReceive
+        | Action::HostsJoin
+        | Action::CertificatesIssue
+        | Action::AgentsReport
+        | Action::GatewaysReport => false,
     }
 }
 

@@ -50,12 +50,15 @@ impl Runtime for Processes {
                     .inspect_err(|error| tracing::error!(path = %dir.display(), %error, "cannot write an application's files"))
                     .is_ok();
             let release = workload.template.release.as_ref().map(|release| (release, release.dir(&dir)));
-            let pending = release.as_ref().and_then(|(release, dir)| self.releases.ensure(release, dir).err());
+            let pending =
+                release.as_ref().and_then(|(release, dir)| self.releases.ensure(release, dir).err());
             releases.extend(release.map(|(_, dir)| dir));
             for number in workload.set.numbers(workload.application.spec.instances) {
                 let process = DesiredProcess { can_start, ..instance(view, workload, &dir, number) };
                 match pending.clone() {
-                    Some(failure) => drop(self.waiting.insert(process.spec.name.clone(), waiting_report(&process, failure))),
+                    Some(failure) => drop(
+                        self.waiting.insert(process.spec.name.clone(), waiting_report(&process, failure)),
+                    ),
                     None => desired.push(process),
                 }
             }
@@ -79,7 +82,16 @@ impl Runtime for Processes {
 
 fn waiting_report(process: &DesiredProcess, failure: Option<String>) -> InstanceReport {
     let (address, revision, note) = (process.address, process.revision, "downloading its release".to_owned());
-    InstanceReport { address, ready: false, pid: None, starts: 0, note, revision, failure, log_tail: Some(String::new()) }
+    InstanceReport {
+        address,
+        ready: false,
+        pid: None,
+        starts: 0,
+        note,
+        revision,
+        failure,
+        log_tail: Some(String::new()),
+    }
 }
 
 /// Removes the subdirectories that are no longer needed.
@@ -133,7 +145,11 @@ fn instance(view: &HostView<'_>, workload: &Workload, dir: &Path, number: u16) -
         format!("--listen={address}"),
         flag("identity", options.application_identity_file(&workload.name)),
     ];
-    let packaged = template.release.as_ref().map(|release| release.dir(dir).join(&template.command)).filter(|path| path.is_file());
+    let packaged = template
+        .release
+        .as_ref()
+        .map(|release| release.dir(dir).join(&template.command))
+        .filter(|path| path.is_file());
     let command = packaged.unwrap_or_else(|| resolve_command(&template.command, &options.program));
     let (program, env) = if workload.application.spec.sdk {
         args.extend([
@@ -141,7 +157,15 @@ fn instance(view: &HostView<'_>, workload: &Workload, dir: &Path, number: u16) -
             flag("secret", dir.join(KEYRING_FILE)),
         ]);
         args.extend(template.args.iter().cloned());
-        (command, template.env.clone().into_iter().chain([(ENV_SUPERVISED.to_owned(), "1".to_owned())]).collect::<BTreeMap<_, _>>())
+        (
+            command,
+            template
+                .env
+                .clone()
+                .into_iter()
+                .chain([(ENV_SUPERVISED.to_owned(), "1".to_owned())])
+                .collect::<BTreeMap<_, _>>(),
+        )
     } else {
         args.insert(0, "sidecar".to_owned());
         args.extend([

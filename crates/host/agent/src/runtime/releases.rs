@@ -50,7 +50,8 @@ impl Releases {
             return Ok(());
         }
         let download = self.downloads.entry(dir.to_owned()).or_insert_with(|| {
-            let (control, release, dir, completed) = (self.control.clone(), release.clone(), dir.to_owned(), self.completed.clone());
+            let (control, release, dir, completed) =
+                (self.control.clone(), release.clone(), dir.to_owned(), self.completed.clone());
             let error = Arc::<Mutex<Option<String>>>::default();
             let last_error = error.clone();
             let task = tokio::spawn(async move {
@@ -73,12 +74,16 @@ impl Releases {
 }
 
 async fn download(control: &Client, release: &ReleaseRef, dir: &Path) -> Result<(), String> {
-    let (staging, dir, expected) = (dir.with_extension("partial"), dir.to_owned(), release.package_sha256.clone());
+    let (staging, dir, expected) =
+        (dir.with_extension("partial"), dir.to_owned(), release.package_sha256.clone());
     let package = staging.join("package");
     let fetch = async {
         files::remove_dir(&staging).and_then(|()| std::fs::create_dir_all(&staging))?;
-        let request = control.request(Method::GET, &format!("/v1/releases/{}/content", release.name)).timeout(DOWNLOAD_TIMEOUT);
-        let (mut response, mut file) = (request.send().await.map_err(std::io::Error::other)?, tokio::fs::File::create(&package).await?);
+        let request = control
+            .request(Method::GET, &format!("/v1/releases/{}/content", release.name))
+            .timeout(DOWNLOAD_TIMEOUT);
+        let (mut response, mut file) =
+            (request.send().await.map_err(std::io::Error::other)?, tokio::fs::File::create(&package).await?);
         while let Some(chunk) = response.chunk().await.map_err(std::io::Error::other)? {
             file.write_all(&chunk).await?;
         }
@@ -90,7 +95,9 @@ async fn download(control: &Client, release: &ReleaseRef, dir: &Path) -> Result<
             return Err("the package does not match its signed digest".to_owned());
         }
         unpack(&package, &staging.join("files"))?;
-        std::fs::rename(staging.join("files"), dir).and_then(|()| files::remove_dir(&staging)).map_err(|error| error.to_string())
+        std::fs::rename(staging.join("files"), dir)
+            .and_then(|()| files::remove_dir(&staging))
+            .map_err(|error| error.to_string())
     };
     spawn_blocking(install).await.map_err(|error| error.to_string())?
 }

@@ -108,8 +108,13 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     dujiang_applications::register(&mut extensions);
     dujiang_databases::register(&mut extensions);
     dujiang_billing::register(&mut extensions);
-    let release_key = CaDirectory::of(context.data()).release_key().map_err(|e| Failure::because("cannot load the release key", &e))?;
-    dujiang_delivery::register(&mut extensions, ArtifactStore::new(context.data().join("artifacts"), release_key));
+    let release_key = CaDirectory::of(context.data())
+        .release_key()
+        .map_err(|e| Failure::because("cannot load the release key", &e))?;
+    dujiang_delivery::register(
+        &mut extensions,
+        ArtifactStore::new(context.data().join("artifacts"), release_key),
+    );
     context.block_on(async {
         dujiang_apiserver::serve(options, extensions)
             .await

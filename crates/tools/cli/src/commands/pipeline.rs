@@ -88,7 +88,9 @@ struct Target {
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     let client = &context.client()?;
-    let runs = async |pipeline: &AppId| operations_of(client, pipeline.as_str(), OperationSpec::is::<RunPipeline>).await;
+    let runs = async |pipeline: &AppId| {
+        operations_of(client, pipeline.as_str(), OperationSpec::is::<RunPipeline>).await
+    };
     context.block_on(async {
         match &args.command {
             Command::Run(Target { pipeline, options }) => {
@@ -96,19 +98,36 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 follow(client, client.post("/v1/operations", &spec).await?, options).await
             }
             Command::Logs { target: Target { pipeline, options }, run } => {
-                let found = runs(pipeline).await?.into_iter().rfind(|it| run.as_ref().is_none_or(|name| it.name() == name));
-                follow(client, found.ok_or_else(|| Failure::failed(format!("{pipeline} has no such run")))?, options).await
+                let found = runs(pipeline)
+                    .await?
+                    .into_iter()
+                    .rfind(|it| run.as_ref().is_none_or(|name| it.name() == name));
+                follow(
+                    client,
+                    found.ok_or_else(|| Failure::failed(format!("{pipeline} has no such run")))?,
+                    options,
+                )
+                .await
             }
             Command::Cancel(Target { pipeline, options }) => {
                 let mut cancelled = Vec::new();
                 for run in runs(pipeline).await?.iter().filter(|it| !it.status.state.is_finished()) {
                     cancelled.push(control(client, run, "cancel").await?);
                 }
-                if options.output == Format::Json { output::json(&cancelled) } else { output::line(format_args!("{} runs cancelled", cancelled.len())) }
+                if options.output == Format::Json {
+                    output::json(&cancelled)
+                } else {
+                    output::line(format_args!("{} runs cancelled", cancelled.len()))
+                }
             }
-            Command::Status(Target { pipeline, options }) => status(client, pipeline.as_str(), options.output).await,
+            Command::Status(Target { pipeline, options }) => {
+                status(client, pipeline.as_str(), options.output).await
+            }
             Command::Secret { pipeline, key, unset, output } => {
-                let value = (!unset).then(read_value).transpose().map_err(|error| Failure::because("cannot read the value", &error))?;
+                let value = (!unset)
+                    .then(read_value)
+                    .transpose()
+                    .map_err(|error| Failure::because("cannot read the value", &error))?;
                 let response = edit::<PipelineSecretSpec>(client, pipeline.as_str(), |old| {
                     let mut spec = old.map(|old| old.spec).unwrap_or_default();
                     spec.secrets.remove(key);
@@ -129,46 +148,87 @@ async fn follow(client: &Client, mut run: Operation, options: &FollowOptions) ->
         let log = match client.get::<BuildLog>(&path).await {
             Ok(log) => log,
             // The run fails by itself if its host does not return.
-            Err(error) if error.status().is_none_or(|status| status >= 500) => BuildLog { text: String::new(), next: offset },
+            Err(error) if error.status().is_none_or(|status| status >= 500) => {
+                BuildLog { text: String::new(), next: offset }
+            }
             Err(error) => return Err(error.into()),
         };
         if log.next > offset {
             progress.clear();
-            output::bytes(log.text.replace(|it: char| it.is_control() && !it.is_ascii_whitespace(), "").as_bytes())?;
+            output::bytes(
+                log.text.replace(|it: char| it.is_control() && !it.is_ascii_whitespace(), "").as_bytes(),
+            )?;
             offset = log.next;
         } else if let Some(last) = run.status.events.last().filter(|_| run.status.state.is_finished()) {
             progress.clear();
             let is_failed = run.status.state == OperationState::Failed;
-            return if is_failed { Err(Failure::failed(format!("{name} failed: {}", last.reason))) } else { output::line(&last.reason) };
+            return if is_failed {
+                Err(Failure::failed(format!("{name} failed: {}", last.reason)))
+            } else {
+                output::line(&last.reason)
+            };
         } else {
             progress.update(run.status.events.last().map_or("", |event| &event.reason));
             tokio::time::sleep(POLL_INTERVAL).await;
             run = client.get(&format!("/v1/operations/{name}")).await.unwrap_or(run);
         }
     }
-    operations::follow(client, run, &FollowOptions { timeout: options.timeout.saturating_sub(started.elapsed()), output: options.output }).await
+    operations::follow(
+        client,
+        run,
+        &FollowOptions { timeout: options.timeout.saturating_sub(started.elapsed()), output: options.output },
+    )
+    .await
 }
 
 async fn status(client: &Client, name: &str, format: Format) -> Result<(), Failure> {
     let pipeline = client.resources::<PipelineSpec>().get(name).await?;
     let metrics: DeliveryMetrics = client.get(&format!("/v1/pipelines/{name}/metrics")).await?;
     let rollouts = operations_of(client, name, |spec| rollout_of(spec).is_some()).await?;
-    let (mut table, mut stages) = (Table::new(&["STAGE", "APPLICATION", "RELEASE", "PREVIOUS", "LAST ROLLOUT", "HELD BY"]), BTreeMap::new());
+    let (mut table, mut stages) = (
+        Table::new(&["STAGE", "APPLICATION", "RELEASE", "PREVIOUS", "LAST ROLLOUT", "HELD BY"]),
+        BTreeMap::new(),
+    );
     for stage in &pipeline.spec.stages {
         let application = client.resources::<ApplicationSpec>().get_opt(stage.application.as_str()).await?;
-        let (release, state) = (application.and_then(|it| Some(it.spec.release?.name)), pipeline.status.stages.get(&stage.name).cloned().unwrap_or_default());
-        let last = rollouts.iter().rev().find_map(|it| rollout_of(&it.spec).filter(|it| it.stage == stage.name).map(|rollout| format!("{}: {}", rollout.release, operations::state(it))));
+        let (release, state) = (
+            application.and_then(|it| Some(it.spec.release?.name)),
+            pipeline.status.stages.get(&stage.name).cloned().unwrap_or_default(),
+        );
+        let last = rollouts.iter().rev().find_map(|it| {
+            rollout_of(&it.spec)
+                .filter(|it| it.stage == stage.name)
+                .map(|rollout| format!("{}: {}", rollout.release, operations::state(it)))
+        });
         stages.insert(&stage.name, json!({"application": stage.application, "release": release, "previous": state.previous, "rollout": last, "held_by": state.held_by}));
-        let cells = [Some(stage.name.clone()), Some(stage.application.to_string()), release, state.previous, last, state.held_by];
+        let cells = [
+            Some(stage.name.clone()),
+            Some(stage.application.to_string()),
+            release,
+            state.previous,
+            last,
+            state.held_by,
+        ];
         table.row(cells.map(|cell| cell.unwrap_or_else(|| "-".to_owned()).into()));
     }
     if format == Format::Json {
-        return output::json(&json!({"stages": stages, "metrics": metrics, "poll_error": pipeline.status.poll_error}));
+        return output::json(
+            &json!({"stages": stages, "metrics": metrics, "poll_error": pipeline.status.poll_error}),
+        );
     }
     table.print()?;
-    let time = |seconds: Option<i64>| seconds.map_or_else(|| "-".to_owned(), |it| format!("{:#}", SignedDuration::from_secs(it)));
-    let (deployments, failures) = (metrics.deployments, metrics.failure_percent.map_or_else(|| "-".to_owned(), |it| format!("{it} %")));
+    let time = |seconds: Option<i64>| {
+        seconds.map_or_else(|| "-".to_owned(), |it| format!("{:#}", SignedDuration::from_secs(it)))
+    };
+    let (deployments, failures) =
+        (metrics.deployments, metrics.failure_percent.map_or_else(|| "-".to_owned(), |it| format!("{it} %")));
     let (lead_time, recovery) = (time(metrics.lead_time_s), time(metrics.recovery_s));
-    output::line(format_args!("\nLast 30 days: {deployments} deployments, lead time {lead_time}, change failure rate {failures}, recovery time {recovery}"))?;
-    pipeline.status.poll_error.iter().try_for_each(|error| output::line(format_args!("The last poll failed: {error}")))
+    output::line(format_args!(
+        "\nLast 30 days: {deployments} deployments, lead time {lead_time}, change failure rate {failures}, recovery time {recovery}"
+    ))?;
+    pipeline
+        .status
+        .poll_error
+        .iter()
+        .try_for_each(|error| output::line(format_args!("The last poll failed: {error}")))
 }

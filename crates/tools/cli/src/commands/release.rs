@@ -97,7 +97,9 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     match &args.command {
         Command::Create(args) => create(args, context),
         Command::List { pipeline, output } => {
-            let mut releases = context.call(context.client()?.resources::<ReleaseSpec>().list(Some(&format!("pipeline={pipeline}"))))?;
+            let mut releases = context.call(
+                context.client()?.resources::<ReleaseSpec>().list(Some(&format!("pipeline={pipeline}"))),
+            )?;
             releases.sort_by_key(|release| release.spec.number);
             if *output == Format::Json { output::json(&releases) } else { print(&releases) }
         }
@@ -111,29 +113,52 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         }
         Command::Key { output } => context.block_on(async {
             let response = context.client()?.request(Method::GET, "/v1/release-key").send().await?;
-            let key = response.text().await.map_err(|error| Failure::because("cannot read the response", &error))?;
-            if *output == Format::Json { output::json(&json!({"public_key": key})) } else { output::bytes(key.as_bytes()) }
+            let key = response
+                .text()
+                .await
+                .map_err(|error| Failure::because("cannot read the response", &error))?;
+            if *output == Format::Json {
+                output::json(&json!({"public_key": key}))
+            } else {
+                output::bytes(key.as_bytes())
+            }
         }),
     }
 }
 
 fn create(args: &CreateArgs, context: &Context) -> Result<(), Failure> {
     let (project, client, progress) = (project::read(&args.dir)?, context.client()?, Progress::new());
-    let no_commit = |cause| Failure::usage(format!("cannot determine the commit: {cause}")).hint("a release is built from a Git checkout");
+    let no_commit = |cause| {
+        Failure::usage(format!("cannot determine the commit: {cause}"))
+            .hint("a release is built from a Git checkout")
+    };
     let (provenance, is_modified) = dujiang_runner::commit_of(&args.dir).map_err(no_commit)?;
     if is_modified {
-        return Err(Failure::rejected("the project has uncommitted changes").hint("commit them, so that the release matches its commit"));
+        return Err(Failure::rejected("the project has uncommitted changes")
+            .hint("commit them, so that the release matches its commit"));
     }
     let sbom = args.sbom.clone().or_else(|| Some(args.dir.join(project.pipeline.sbom.as_ref()?)));
-    let outputs = BuildOutputs { provenance: Provenance { image: args.image.clone(), ..provenance }, junit: args.junit.clone(), sbom };
+    let outputs = BuildOutputs {
+        provenance: Provenance { image: args.image.clone(), ..provenance },
+        junit: args.junit.clone(),
+        sbom,
+    };
     progress.update("packaging");
-    let package = tempfile::NamedTempFile::new().map_err(|error| Failure::because("cannot create a temporary file", &error))?;
-    Metadata::collect(&args.dir, &project, &outputs).and_then(|metadata| pack(&args.dir, &project, &metadata, &package)).map_err(Failure::usage)?;
+    let package = tempfile::NamedTempFile::new()
+        .map_err(|error| Failure::because("cannot create a temporary file", &error))?;
+    Metadata::collect(&args.dir, &project, &outputs)
+        .and_then(|metadata| pack(&args.dir, &project, &metadata, &package))
+        .map_err(Failure::usage)?;
     progress.update("uploading");
     let path = format!("/v1/pipelines/{}/content", args.pipeline.as_ref().unwrap_or(&project.name));
-    let release: Release = context.call(client.request(Method::PUT, &path).file(package.path()).timeout(UPLOAD_TIMEOUT).json())?;
+    let release: Release = context
+        .call(client.request(Method::PUT, &path).file(package.path()).timeout(UPLOAD_TIMEOUT).json())?;
     progress.clear();
-    if args.output == Format::Json { output::json(&release) } else { output::line(format_args!("{} is {}", release.name(), release.spec.digest)) }
+    if args.output == Format::Json {
+        output::json(&release)
+    } else {
+        output::line(format_args!("{} is {}", release.name(), release.spec.digest))
+    }
 }
 
 fn print(releases: &[Release]) -> Result<(), Failure> {
@@ -141,9 +166,21 @@ fn print(releases: &[Release]) -> Result<(), Failure> {
     for Release { metadata, spec, status, .. } in releases {
         let mut stages: Vec<_> = status.stages.iter().collect();
         stages.sort_by_key(|(_, record)| record.at);
-        let stages = join(stages.iter().map(|(stage, record)| format!("{stage}: {}", json!(record.outcome).as_str().unwrap_or_default())));
+        let stages = join(stages.iter().map(|(stage, record)| {
+            format!("{stage}: {}", json!(record.outcome).as_str().unwrap_or_default())
+        }));
         let (commit, digest) = (format!("{:.12}", spec.provenance.commit), format!("{:.19}", spec.digest));
-        table.row([metadata.name.clone(), commit, digest, spec.tests.passed.to_string(), spec.findings.to_string(), stages].map(Into::into));
+        table.row(
+            [
+                metadata.name.clone(),
+                commit,
+                digest,
+                spec.tests.passed.to_string(),
+                spec.findings.to_string(),
+                stages,
+            ]
+            .map(Into::into),
+        );
     }
     table.print()
 }

@@ -65,36 +65,74 @@ struct Target {
 
 /// Runs the command.
 pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
-    let (Command::Status { target, .. } | Command::Pause(target) | Command::Resume(target) | Command::Promote(target) | Command::Undo(target)) = &args.command;
+    let (Command::Status { target, .. }
+    | Command::Pause(target)
+    | Command::Resume(target)
+    | Command::Promote(target)
+    | Command::Undo(target)) = &args.command;
     let (Target { pipeline, stage, options }, client) = (target, &context.client()?);
     context.block_on(async {
-        let is_selected = |spec: &OperationSpec| rollout_of(spec).is_some_and(|it| stage.as_ref().is_none_or(|stage| it.stage == *stage));
+        let is_selected = |spec: &OperationSpec| {
+            rollout_of(spec).is_some_and(|it| stage.as_ref().is_none_or(|stage| it.stage == *stage))
+        };
         let all = operations_of(client, pipeline.as_str(), is_selected).await?;
-        let active: Vec<&Operation> = all.iter().filter(|it| matches!(it.status.state, OperationState::Pending | OperationState::Running)).collect();
+        let active: Vec<&Operation> = all
+            .iter()
+            .filter(|it| matches!(it.status.state, OperationState::Pending | OperationState::Running))
+            .collect();
         let stage_of = |operation: &Operation| rollout_of(&operation.spec).map(|it| it.stage);
         let current = active.last().copied();
         if active.iter().any(|it| stage_of(it) != current.and_then(stage_of)) {
-            return Err(Failure::usage(format!("{pipeline} has rollouts in several stages")).hint("pass --stage"));
+            return Err(
+                Failure::usage(format!("{pipeline} has rollouts in several stages")).hint("pass --stage")
+            );
         }
         let none = || Failure::rejected(format!("{pipeline} has no rollout in progress"));
         let named_stage = || stage.clone().ok_or_else(|| none().hint("pass --stage to name the stage"));
-        let start = async |spec: OperationSpec| operations::follow(client, client.post("/v1/operations", &spec).await?, options).await;
+        let start = async |spec: OperationSpec| {
+            operations::follow(client, client.post("/v1/operations", &spec).await?, options).await
+        };
         match (&args.command, current) {
             (Command::Status { watch, .. }, _) => {
                 let latest = current.or(all.last()).ok_or_else(none)?;
-                if *watch { operations::follow(client, latest.clone(), options).await } else { print(latest, options.output) }
+                if *watch {
+                    operations::follow(client, latest.clone(), options).await
+                } else {
+                    print(latest, options.output)
+                }
             }
-            (Command::Pause(_), Some(current)) => print(&control(client, current, "pause").await?, options.output),
-            (Command::Promote(_), Some(current)) if !current.status.paused || progress(current).steps.last().is_none_or(|it| !it.is_passed) => {
-                Err(Failure::rejected(format!("{} is not waiting at a step that has passed", current.name())).hint("see `dujiang rollout status`"))
+            (Command::Pause(_), Some(current)) => {
+                print(&control(client, current, "pause").await?, options.output)
             }
-            (Command::Resume(_) | Command::Promote(_), Some(current)) => operations::follow(client, control(client, current, "resume").await?, options).await,
-            (Command::Resume(_), None) => start(OperationSpec::new(&LiftHold { pipeline: pipeline.to_string(), stage: named_stage()? })).await,
+            (Command::Promote(_), Some(current))
+                if !current.status.paused
+                    || progress(current).steps.last().is_none_or(|it| !it.is_passed) =>
+            {
+                Err(Failure::rejected(format!("{} is not waiting at a step that has passed", current.name()))
+                    .hint("see `dujiang rollout status`"))
+            }
+            (Command::Resume(_) | Command::Promote(_), Some(current)) => {
+                operations::follow(client, control(client, current, "resume").await?, options).await
+            }
+            (Command::Resume(_), None) => {
+                start(OperationSpec::new(&LiftHold { pipeline: pipeline.to_string(), stage: named_stage()? }))
+                    .await
+            }
             (Command::Undo(_), Some(_)) => abort(client, &active, options).await,
             (Command::Undo(_), None) => {
                 let stage = named_stage()?;
-                let previous = client.resources::<PipelineSpec>().get(pipeline.as_str()).await?.status.stages.remove(&stage).and_then(|it| it.previous);
-                let release = previous.ok_or_else(|| Failure::rejected(format!("{stage} has no previous release")).hint("promote an earlier one"))?;
+                let previous = client
+                    .resources::<PipelineSpec>()
+                    .get(pipeline.as_str())
+                    .await?
+                    .status
+                    .stages
+                    .remove(&stage)
+                    .and_then(|it| it.previous);
+                let release = previous.ok_or_else(|| {
+                    Failure::rejected(format!("{stage} has no previous release"))
+                        .hint("promote an earlier one")
+                })?;
                 start(OperationSpec::new(&RollBackRelease { release, stage })).await
             }
             (Command::Pause(_) | Command::Promote(_), None) => Err(none()),
@@ -118,18 +156,50 @@ fn progress(operation: &Operation) -> RolloutProgress {
 }
 
 fn print(operation: &Operation, format: Format) -> Result<(), Failure> {
-    let Some(rollout) = rollout_of(&operation.spec).filter(|_| format == Format::Table) else { return output::json(operation) };
-    output::line(format_args!("{} to {}: {} ({})", rollout.release, rollout.stage, operations::state(operation), operation.name()))?;
-    operation.status.events.last().iter().try_for_each(|event| output::line(format_args!("{}: {}", event.name, event.reason)))?;
-    let (steps, mut table) = (progress(operation).steps, Table::new(&["STEP", "CUSTOMERS", "CANARY", "STABLE", "ANALYSIS"]));
-    let sample = |it: &TrackSample| format!("{}/{} failed, p95 ≤ {} ms", it.errors, it.requests(), it.p95_ms());
+    let Some(rollout) = rollout_of(&operation.spec).filter(|_| format == Format::Table) else {
+        return output::json(operation);
+    };
+    output::line(format_args!(
+        "{} to {}: {} ({})",
+        rollout.release,
+        rollout.stage,
+        operations::state(operation),
+        operation.name()
+    ))?;
+    operation
+        .status
+        .events
+        .last()
+        .iter()
+        .try_for_each(|event| output::line(format_args!("{}: {}", event.name, event.reason)))?;
+    let (steps, mut table) =
+        (progress(operation).steps, Table::new(&["STEP", "CUSTOMERS", "CANARY", "STABLE", "ANALYSIS"]));
+    let sample =
+        |it: &TrackSample| format!("{}/{} failed, p95 ≤ {} ms", it.errors, it.requests(), it.p95_ms());
     for (number, step) in (1..).zip(&steps) {
-        let analysis = if step.note.is_empty() && step.is_passed { "passed" } else if step.note.is_empty() { "healthy so far" } else { &step.note };
-        table.row([format!("{number}"), step.description.clone(), sample(&step.canary), sample(&step.stable), analysis.to_owned()].map(Into::into));
+        let analysis = if step.note.is_empty() && step.is_passed {
+            "passed"
+        } else if step.note.is_empty() {
+            "healthy so far"
+        } else {
+            &step.note
+        };
+        table.row(
+            [
+                format!("{number}"),
+                step.description.clone(),
+                sample(&step.canary),
+                sample(&step.stable),
+                analysis.to_owned(),
+            ]
+            .map(Into::into),
+        );
     }
     if !steps.is_empty() {
         table.print()?;
     }
     let preview = (operation.status.state == OperationState::Running).then_some(&operation.metadata.uid);
-    preview.iter().try_for_each(|uid| output::line(format_args!("To reach the canary, send the header {HEADER_PREVIEW}: {uid}")))
+    preview.iter().try_for_each(|uid| {
+        output::line(format_args!("To reach the canary, send the header {HEADER_PREVIEW}: {uid}"))
+    })
 }

@@ -9,8 +9,8 @@ use dujiang_client::{Client, Method};
 use dujiang_devcluster::{Failure, parse_duration};
 use dujiang_standards::scorecard::Scorecard;
 use dujiang_standards::{
-    Enforcement, Finding, Level, Rulebook, SourceOptions, StandardSpec, TenantStandardSpec, WaiverSpec, built_in, read_project, read_standards, sarif,
-    subjects_of_files, test_examples,
+    Enforcement, Finding, Level, Rulebook, SourceOptions, StandardSpec, TenantStandardSpec, WaiverSpec,
+    built_in, read_project, read_standards, sarif, subjects_of_files, test_examples,
 };
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -38,7 +38,9 @@ pub struct Args {
 #[derive(Debug, clap::Subcommand)]
 enum Command {
     /// Check the files of a directory; exits with 1 on a violation
-    #[command(after_help = "Examples:\n  dujiang standards check hello\n  dujiang standards check hello --published -o sarif")]
+    #[command(
+        after_help = "Examples:\n  dujiang standards check hello\n  dujiang standards check hello --published -o sarif"
+    )]
     Check(CheckArgs),
     /// Run the examples of one standard's directory, or of a directory of those
     #[command(after_help = "Example:\n  dujiang standards test standards")]
@@ -77,7 +79,9 @@ enum Command {
         output: Format,
     },
     /// Request a temporary exception, which another user must approve
-    #[command(after_help = "Example:\n  dujiang standards waive app-owner hello --expires-in 30d --reason reorganization")]
+    #[command(
+        after_help = "Example:\n  dujiang standards waive app-owner hello --expires-in 30d --reason reorganization"
+    )]
     Waive {
         /// The standard
         standard: String,
@@ -138,25 +142,46 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         Command::Publish { dir, tenant, dry_run, output } => context.block_on(async {
             let (client, mut responses) = (context.client()?, Vec::new());
             for (id, spec) in read_standards(dir).map_err(Failure::usage)? {
-                let (plural, name) = tenant.as_ref().map_or_else(|| (StandardSpec::PLURAL, id.clone()), |it| (TenantStandardSpec::PLURAL, format!("{it}-{id}")));
+                let (plural, name) = tenant.as_ref().map_or_else(
+                    || (StandardSpec::PLURAL, id.clone()),
+                    |it| (TenantStandardSpec::PLURAL, format!("{it}-{id}")),
+                );
                 responses.push(publish(&client, plural, &name, spec, *dry_run, *output).await?);
             }
             if *output == Format::Json { output::json(&responses) } else { Ok(()) }
         }),
         Command::Set { standard, enforcement, output } => context.block_on(async {
-            let (client, enforcement) = (context.client()?, serde_json::from_value(json!(enforcement)).unwrap_or_default());
+            let (client, enforcement) =
+                (context.client()?, serde_json::from_value(json!(enforcement)).unwrap_or_default());
             if client.resources::<TenantStandardSpec>().get_opt(standard).await.is_ok_and(|it| it.is_some()) {
-                let change = |old| Ok(TenantStandardSpec(StandardSpec { enforcement, ..existing::<TenantStandardSpec>(old, standard)?.spec.0 }));
+                let change = |old| {
+                    Ok(TenantStandardSpec(StandardSpec {
+                        enforcement,
+                        ..existing::<TenantStandardSpec>(old, standard)?.spec.0
+                    }))
+                };
                 return edit::print::<TenantStandardSpec>(edit(&client, standard, change).await?, *output);
             }
-            let change = |old| Ok(StandardSpec { enforcement, ..existing::<StandardSpec>(old, standard)?.spec });
+            let change =
+                |old| Ok(StandardSpec { enforcement, ..existing::<StandardSpec>(old, standard)?.spec });
             edit::print::<StandardSpec>(edit(&client, standard, change).await?, *output)
         }),
         Command::Waive { standard, subjects, reason, expires_in, output } => {
-            let expires_at = Timestamp::now().checked_add(*expires_in).map_err(|_| Failure::usage("--expires-in is too long"))?;
-            let spec = WaiverSpec { standard: standard.clone(), subjects: subjects.clone(), reason: reason.clone(), expires_at };
+            let expires_at = Timestamp::now()
+                .checked_add(*expires_in)
+                .map_err(|_| Failure::usage("--expires-in is too long"))?;
+            let spec = WaiverSpec {
+                standard: standard.clone(),
+                subjects: subjects.clone(),
+                reason: reason.clone(),
+                expires_at,
+            };
             let name = format!("{:.63}", format!("{standard}-{}", subjects[0]));
-            edit::print::<WaiverSpec>(context.block_on(edit(&context.client()?, name.trim_end_matches('-'), |_| Ok(spec.clone())))?, *output)
+            edit::print::<WaiverSpec>(
+                context
+                    .block_on(edit(&context.client()?, name.trim_end_matches('-'), |_| Ok(spec.clone())))?,
+                *output,
+            )
         }
         Command::Scorecard { team, output } => scorecard(team.as_deref(), *output, context),
     }
@@ -169,8 +194,20 @@ async fn published(client: &Client) -> Result<Rulebook, Failure> {
         waivers => waivers?,
     };
     Ok(Rulebook {
-        standards: client.resources::<StandardSpec>().list(None).await?.into_iter().map(|it| (it.metadata.name, it.spec)).collect(),
-        tenant_standards: client.resources::<TenantStandardSpec>().list(None).await?.into_iter().map(|it| (it.metadata.name, it.spec.0)).collect(),
+        standards: client
+            .resources::<StandardSpec>()
+            .list(None)
+            .await?
+            .into_iter()
+            .map(|it| (it.metadata.name, it.spec))
+            .collect(),
+        tenant_standards: client
+            .resources::<TenantStandardSpec>()
+            .list(None)
+            .await?
+            .into_iter()
+            .map(|it| (it.metadata.name, it.spec.0))
+            .collect(),
         waivers: waivers.into_iter().map(|it| (it.metadata.name, it.spec)).collect(),
         is_partial: false,
     })
@@ -179,13 +216,28 @@ async fn published(client: &Client) -> Result<Rulebook, Failure> {
 fn check(args: &CheckArgs, context: &Context) -> Result<(), Failure> {
     let rulebook = match &args.standards {
         _ if args.published => context.block_on(published(&context.client()?))?,
-        Some(dir) => Rulebook { standards: read_standards(dir).map_err(Failure::usage)?, ..Rulebook::default() },
+        Some(dir) => {
+            Rulebook { standards: read_standards(dir).map_err(Failure::usage)?, ..Rulebook::default() }
+        }
         None => Rulebook { standards: built_in(), ..Rulebook::default() },
     };
-    let previous_openapi = args.baseline.as_ref().map(|path| std::fs::read_to_string(path).map_err(Failure::file("read", path))).transpose()?;
-    let options = SourceOptions { zone: Some(args.zone.clone()), previous_openapi, ..SourceOptions::default() };
-    let mut report = rulebook.check_project(&subjects_of_files(&read_project(&args.dir).map_err(Failure::usage)?, &options), Timestamp::now());
-    for file in report.findings.iter_mut().filter_map(|finding| finding.file.as_mut()).filter(|_| args.dir != Path::new(".")) {
+    let previous_openapi = args
+        .baseline
+        .as_ref()
+        .map(|path| std::fs::read_to_string(path).map_err(Failure::file("read", path)))
+        .transpose()?;
+    let options =
+        SourceOptions { zone: Some(args.zone.clone()), previous_openapi, ..SourceOptions::default() };
+    let mut report = rulebook.check_project(
+        &subjects_of_files(&read_project(&args.dir).map_err(Failure::usage)?, &options),
+        Timestamp::now(),
+    );
+    for file in report
+        .findings
+        .iter_mut()
+        .filter_map(|finding| finding.file.as_mut())
+        .filter(|_| args.dir != Path::new("."))
+    {
         *file = args.dir.join(&file).display().to_string();
     }
     let violations = report.findings.iter().filter(|finding| finding.is_violation()).count();
@@ -203,32 +255,53 @@ fn check(args: &CheckArgs, context: &Context) -> Result<(), Failure> {
 fn print_finding(finding: &Finding, is_chinese: bool) -> Result<(), Failure> {
     let paint = Paint::stdout();
     let label = match (&finding.waiver, finding.level) {
-        (Some(waiver), _) => return output::line(format_args!("{} {finding} ({waiver})", paint.cyan("waived:"))),
+        (Some(waiver), _) => {
+            return output::line(format_args!("{} {finding} ({waiver})", paint.cyan("waived:")));
+        }
         _ if finding.is_error => paint.red("error:"),
         (_, Level::Must) => paint.red("must:"),
         (_, Level::Should) => paint.yellow("should:"),
         (_, Level::May) => paint.cyan("may:"),
     };
-    output::line(format_args!("{label} {finding}\n  {}", if is_chinese { &finding.remedy.zh } else { &finding.remedy.en }))
+    output::line(format_args!(
+        "{label} {finding}\n  {}",
+        if is_chinese { &finding.remedy.zh } else { &finding.remedy.en }
+    ))
 }
 
 fn test(dir: &Path, format: Format) -> Result<(), Failure> {
     let standards = read_standards(dir).map_err(Failure::usage)?;
-    let errors: BTreeMap<_, _> = standards.iter().map(|(id, spec)| (id, test_examples(id, spec, false))).collect();
+    let errors: BTreeMap<_, _> =
+        standards.iter().map(|(id, spec)| (id, test_examples(id, spec, false))).collect();
     let failed = errors.values().filter(|errors| !errors.is_empty()).count();
     if format == Format::Json {
         output::json(&errors)?;
     } else {
-        errors.iter().try_for_each(|(id, errors)| errors.iter().try_for_each(|error| output::line(format_args!("{id}: {error}"))))?;
+        errors.iter().try_for_each(|(id, errors)| {
+            errors.iter().try_for_each(|error| output::line(format_args!("{id}: {error}")))
+        })?;
         output::line(format_args!("{} standards passed, {failed} failed", standards.len() - failed))?;
     }
     if failed == 0 { Ok(()) } else { Err(Failure::silent(1)) }
 }
 
-async fn publish(client: &Client, plural: &str, name: &str, mut spec: StandardSpec, dry_run: bool, format: Format) -> Result<Value, Failure> {
-    let old = client.dynamic(plural).get_opt(name).await?.and_then(|mut old| serde_json::from_value::<StandardSpec>(old["spec"].take()).ok());
-    spec.enforcement = old.filter(|old| old.has_same_rule(&spec)).map_or(Enforcement::Audit, |old| old.enforcement);
-    let request = client.request(Method::PUT, &format!("/v1/{plural}/{name}")).query("dry_run", dry_run.to_string());
+async fn publish(
+    client: &Client,
+    plural: &str,
+    name: &str,
+    mut spec: StandardSpec,
+    dry_run: bool,
+    format: Format,
+) -> Result<Value, Failure> {
+    let old = client
+        .dynamic(plural)
+        .get_opt(name)
+        .await?
+        .and_then(|mut old| serde_json::from_value::<StandardSpec>(old["spec"].take()).ok());
+    spec.enforcement =
+        old.filter(|old| old.has_same_rule(&spec)).map_or(Enforcement::Audit, |old| old.enforcement);
+    let request =
+        client.request(Method::PUT, &format!("/v1/{plural}/{name}")).query("dry_run", dry_run.to_string());
     let response: Value = request.body(&json!({"spec": spec})).json().await?;
     if format == Format::Table {
         let outcome = match response["kind"] == "Operation" {
@@ -236,13 +309,18 @@ async fn publish(client: &Client, plural: &str, name: &str, mut spec: StandardSp
             true => "awaits approval to be published",
             false => "is published",
         };
-        output::line(format_args!("{name} version {} {outcome} at {}", spec.version, json!(spec.enforcement).as_str().unwrap_or_default()))?;
+        output::line(format_args!(
+            "{name} version {} {outcome} at {}",
+            spec.version,
+            json!(spec.enforcement).as_str().unwrap_or_default()
+        ))?;
     }
     Ok(response)
 }
 
 fn scorecard(team: Option<&str>, format: Format, context: &Context) -> Result<(), Failure> {
-    let mut teams: BTreeMap<String, Scorecard> = context.call(context.client()?.request(Method::GET, "/v1/compliance").timeout(SCAN_TIMEOUT).json())?;
+    let mut teams: BTreeMap<String, Scorecard> = context
+        .call(context.client()?.request(Method::GET, "/v1/compliance").timeout(SCAN_TIMEOUT).json())?;
     teams.retain(|name, _| team.is_none_or(|team| team == name));
     if let Some(team) = team.filter(|_| teams.is_empty()) {
         return Err(Failure::failed(format!("no resource belongs to {team}")));
@@ -252,8 +330,18 @@ fn scorecard(team: Option<&str>, format: Format, context: &Context) -> Result<()
     }
     let mut table = Table::new(&["TEAM", "SCORE", "PASSED", "FINDINGS"]);
     for (team, Scorecard { total, findings, .. }) in &teams {
-        let score = (total.passed * 100).checked_div(total.checks).map_or_else(|| "-".to_owned(), |percent| format!("{percent} %"));
-        table.row([team.clone(), score, format!("{} of {}", total.passed, total.checks), findings.len().to_string()].map(Into::into));
+        let score = (total.passed * 100)
+            .checked_div(total.checks)
+            .map_or_else(|| "-".to_owned(), |percent| format!("{percent} %"));
+        table.row(
+            [
+                team.clone(),
+                score,
+                format!("{} of {}", total.passed, total.checks),
+                findings.len().to_string(),
+            ]
+            .map(Into::into),
+        );
     }
     table.print()?;
     teams.values().flat_map(|it| &it.findings).try_for_each(|finding| print_finding(finding, false))

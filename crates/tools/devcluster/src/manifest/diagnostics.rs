@@ -38,7 +38,8 @@ impl InvalidManifest {
     /// Locates each error at its field or, if the field is absent, at its closest ancestor.
     pub(super) fn new(file: &Path, source: &str, errors: Vec<FieldError>) -> Self {
         let positions = Positions::of_documents(source).into_iter().next().unwrap_or_default();
-        let locate = |FieldError { field, message }| diagnostic(source, positions.range(&field), field, message);
+        let locate =
+            |FieldError { field, message }| diagnostic(source, positions.range(&field), field, message);
         let mut errors: Vec<_> = errors.into_iter().map(locate).collect();
         errors.sort();
         errors.dedup();

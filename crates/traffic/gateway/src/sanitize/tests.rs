@@ -18,6 +18,7 @@ fn serialize(parts: &request::Parts, origin: &Origin) -> String {
         &mut out,
         origin,
         &trace(parts),
+        None,
     );
     String::from_utf8(out).unwrap()
 }

@@ -85,6 +85,20 @@ async fn processes_survive_failures() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pipelines_release_only_what_passed() {
+    run_suite(&cluster().await, "Pipelines", None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
+async fn rollouts_and_standards_avoid_known_pitfalls() {
+    let cluster = cluster().await;
+    for class in ["Rollouts", "Forge", "Standards"] {
+        run_suite(&cluster, class, None);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "engines: needs root and Kubernetes"]
 async fn bank_runs_as_pods() {
     // `up` fails unless its smoke test completes a payment.

@@ -52,7 +52,7 @@ async fn splits_unit_without_failed_request() {
 
     assert_eq!(query(&cluster, "unit-4", &statement(&from)).await, entries);
     assert_eq!(client.perform("local", 0, &transfer).await.unwrap(), Outcome::Acknowledged(receipt.clone()));
-    let posting = receipt.posting.unwrap().to_string();
+    let posting = receipt.posting.unwrap();
     let reversal =
         |account: &String| Request::Reversal { account: account.clone(), posting: posting.clone() };
     assert!(matches!(client.perform("by-payee", 0, &reversal(&to)).await.unwrap(), Outcome::Rejected { .. }));

@@ -264,6 +264,7 @@ impl Harness {
         let report = GatewayReport {
             table: Revision(table),
             in_flight,
+            canaries: BTreeMap::new(),
             held: BTreeMap::new(),
             cutovers: BTreeMap::new(),
             requests: BTreeMap::new(),

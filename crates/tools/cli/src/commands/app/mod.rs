@@ -162,7 +162,8 @@ async fn deploy(client: &Client, project: &Project, dir: &Path) -> Result<Value,
         let result = edit::<ApplicationSpec>(client, project.name.as_str(), |old| {
             let base = old.map(|old| json!(old.spec)).or_else(|| Some(initial_spec(port?, &data_centers)));
             let base = base.ok_or_else(|| Failure::failed("no port is free for another application"))?;
-            serde_json::from_value(with_fields(base, &fields)).map_err(|error| Failure::because("invalid project", &error))
+            serde_json::from_value(with_fields(base, &fields))
+                .map_err(|error| Failure::because("invalid project", &error))
         });
         let result = result.await;
         // A concurrent deployment may have taken the port.

@@ -55,7 +55,9 @@ impl Template {
 
 pub(crate) fn read(dir: &Path) -> Result<Project, Failure> {
     let path = dir.join(PROJECT_FILE);
-    let text = fs::read_to_string(&path).map_err(|error| Failure::file("read", &path)(error).hint("`dujiang app new NAME` creates a project"))?;
+    let text = fs::read_to_string(&path).map_err(|error| {
+        Failure::file("read", &path)(error).hint("`dujiang app new NAME` creates a project")
+    })?;
     Project::parse(&text).map_err(|(_, cause)| Failure::usage(format!("{}: {cause}", path.display())))
 }
 
@@ -64,7 +66,10 @@ pub(super) fn fields(project: &Project, dir: &Path) -> Result<Map<String, Value>
     let mut template = project.template();
     for (name, path) in project.files.iter().map(|name| (name, dir.join(name))) {
         let hint = "`app deploy` takes only text files; a release can have any file or directory";
-        template.files.insert(name.clone(), fs::read_to_string(&path).map_err(|error| Failure::file("read", &path)(error).hint(hint))?);
+        template.files.insert(
+            name.clone(),
+            fs::read_to_string(&path).map_err(|error| Failure::file("read", &path)(error).hint(hint))?,
+        );
     }
     Ok(project.fields(&template))
 }

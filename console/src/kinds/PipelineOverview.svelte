@@ -1,0 +1,97 @@
+<!-- Overview tab of a pipeline: which release is where, the DORA metrics, and each release's way through the stages. -->
+<script lang="ts">
+  import type { DeliveryMetrics, PipelineSpec, PipelineStatus, ReleaseSpec, ReleaseStatus } from '../api/generated';
+  import { apiPath, get } from '../api/http';
+  import { live } from '../api/live.svelte';
+  import { Query } from '../api/request.svelte';
+  import { listResources } from '../api/resources';
+  import WorkflowButton from '../components/cloud/WorkflowButton.svelte';
+  import ErrorMessage from '../components/ui/ErrorMessage.svelte';
+  import Properties from '../components/ui/Properties.svelte';
+  import Section from '../components/ui/Section.svelte';
+  import StatusLabel from '../components/ui/StatusLabel.svelte';
+  import Table from '../components/ui/Table.svelte';
+  import { t } from '../i18n/index.svelte';
+  import { displayState, stateTone } from '../model/operation';
+  import type { Resource } from '../model/resource';
+  import { pathTo } from '../model/routes';
+
+  type Release = { metadata: { name: string }; spec: ReleaseSpec; status: ReleaseStatus };
+
+  let { resource }: { resource: Resource } = $props();
+
+  const POLL_MS = 3_000;
+  const TONES = { verified: 'ok', failed: 'critical', superseded: 'warning', 'rolled-back': 'critical' } as const;
+
+  const name = $derived(resource.metadata.name);
+  const { stages, source } = $derived(resource.spec as PipelineSpec);
+  const status = $derived(resource.status as PipelineStatus);
+  const metrics = new Query<DeliveryMetrics>();
+  const all = new Query<Resource[]>();
+  $effect(() => metrics.poll(POLL_MS, get.bind(null, apiPath('pipelines', name, 'metrics')) as () => Promise<DeliveryMetrics>));
+  $effect(() => all.poll(POLL_MS, () => listResources('releases')));
+
+  const releases = $derived(
+    ((all.value ?? []) as Release[]).filter(({ spec }) => spec.pipeline === name).sort((a, b) => b.spec.number - a.spec.number),
+  );
+  const lastRollout = (stage: string) =>
+    live.operations.find(({ spec }) => spec.target?.name === name && spec.params['release'] && spec.params['stage'] === stage);
+  const seconds = (value: number | null | undefined) => (value == null ? '–' : t().duration(value * 1_000));
+  const text = $derived(t().delivery);
+</script>
+
+<ErrorMessage problem={metrics.problem ?? all.problem} />
+{#if metrics.value}
+  {@const { deployments, lead_time_s, failure_percent, recovery_s } = metrics.value}
+  <Section title={text.dora}>
+    <Properties
+      items={[
+        [text.deployments, deployments],
+        [text.leadTime, seconds(lead_time_s)],
+        [text.failureRate, failure_percent == null ? '–' : `${failure_percent}%`],
+        [text.recovery, seconds(recovery_s)],
+      ]}
+    />
+  </Section>
+{/if}
+<Section title={text.stages}>
+  <Table label={text.stages} columns={[text.stage, t().fields.application, text.release, text.previous, text.rollout, text.heldBy]} items={stages}>
+    {#snippet row(stage)}
+      {@const rollout = lastRollout(stage.name)}
+      {@const state = status.stages?.[stage.name]}
+      <td>{stage.name}</td>
+      <td><a href={pathTo('applications', stage.application)}>{stage.application}</a></td>
+      <td>{live.applications[stage.application]?.spec.release?.name ?? '–'}</td>
+      <td>{state?.previous ?? '–'}</td>
+      <td>
+        {#if rollout}
+          {@const shown = displayState(rollout)}
+          <a href={pathTo('operations', rollout.metadata.name)}>{rollout.spec.params['release']}</a>
+          <StatusLabel tone={stateTone(shown)}>{t().states[shown]}</StatusLabel>
+        {:else}–{/if}
+      </td>
+      <td>{state?.held_by ?? '–'}</td>
+    {/snippet}
+  </Table>
+</Section>
+<Section title={text.releases}>
+  {#snippet aside()}
+    {#if source}<WorkflowButton type="pipeline-run" params={{ pipeline: name }} subject={name} permission="releases.create" />{/if}
+  {/snippet}
+  <Table label={text.releases} columns={[text.release, text.commit, { numeric: text.tests }, ...stages.map((it) => it.name)]} items={releases}>
+    {#snippet row({ metadata: { name: release }, spec, status: { stages: records } })}
+      <td><a href={pathTo('releases', release)}>{release}</a></td>
+      <td><code>{spec.provenance.commit.slice(0, 12)}</code></td>
+      <td class="number">{spec.tests.passed}</td>
+      {#each stages as { name: stage }, index (stage)}
+        {@const outcome = records[stage]?.outcome}
+        <td>
+          {#if outcome}<StatusLabel tone={TONES[outcome]}>{text.outcomes[outcome]}</StatusLabel>
+          {:else if index === 0 || records[stages[index - 1]!.name]?.outcome === 'verified'}
+            <WorkflowButton type="rollout" params={{ release, stage }} subject="{release} → {stage}" permission="releases.promote" />
+          {:else}–{/if}
+        </td>
+      {/each}
+    {/snippet}
+  </Table>
+</Section>

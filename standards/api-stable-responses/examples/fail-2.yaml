@@ -1,0 +1,9 @@
+openapi: 3.1.0
+paths:
+  /v1/accounts:
+    get: { responses: { "200": { content: { application/json: { schema: { properties: { id: { type: integer } } } } } } } }
+x-previous:
+  openapi: 3.1.0
+  paths:
+    /v1/accounts:
+      get: { responses: { "200": { content: { application/json: { schema: { properties: { id: { type: string } } } } } } } }

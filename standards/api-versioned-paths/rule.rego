@@ -1,0 +1,12 @@
+package standard
+
+is_versioned(url) if {
+	some segment in split(url, "/")
+	startswith(segment, "v")
+	substring(segment, 1, 1) in {"1", "2", "3", "4", "5", "6", "7", "8", "9"}
+}
+
+violations contains {"message": sprintf("%s has no version in its path", [operation.name]), "path": operation.path} if {
+	some operation in input.operations
+	not is_versioned(operation.url)
+}

@@ -1,0 +1,2 @@
+name: shop
+command: [/usr/bin/php8.2, index.php]

@@ -1,0 +1,2 @@
+name: shop
+command: [python2.7, app.py]

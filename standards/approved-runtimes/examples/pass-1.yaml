@@ -1,0 +1,2 @@
+name: shop
+command: [/usr/bin/python3, app.py]

@@ -1,0 +1,3 @@
+kind: BackupRepository
+metadata: { name: example }
+spec: { path: /srv/backups, schedule: { retention: 1 } }

@@ -1,0 +1,3 @@
+name: shop
+command: [shop]
+routes: [{ prefix: /, limits: { body_bytes: 100000000 } }]

@@ -1,0 +1,3 @@
+kind: DataCenter
+metadata: { name: example }
+spec: { region: west, network: 10.1.0.0/24, gateway: { port: 8443, threads: 1 } }

@@ -1,0 +1,3 @@
+name: shop
+command: [shop]
+image: registry.example/shop:latest

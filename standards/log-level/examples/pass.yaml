@@ -1,0 +1,3 @@
+name: shop
+command: [shop]
+env: { LOG_LEVEL: info }

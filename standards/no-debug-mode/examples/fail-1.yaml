@@ -1,0 +1,3 @@
+name: shop
+command: [shop]
+env: { FLASK_DEBUG: "1" }

@@ -1,0 +1,2 @@
+name: shop
+command: [node, --inspect, app.js]

@@ -1,0 +1,3 @@
+name: shop
+command: [shop]
+env: { DB_PASSWORD: example }

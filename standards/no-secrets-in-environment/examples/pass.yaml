@@ -1,0 +1,3 @@
+name: shop
+command: [shop]
+env: { TOKEN_LIFETIME: "60" }

@@ -1,0 +1,13 @@
+version: 1
+level: must
+category: security
+scope: Application
+title:
+  en: Secrets are not in environment settings
+  zh: 不得在环境变量配置中存放密钥
+rationale:
+  en: The spec is stored, audited and displayed in plain text.
+  zh: 应用配置以明文存储、审计和显示。
+remedy:
+  en: "Remove the variable, and store the value with `dujiang secret set`."
+  zh: "删除该变量，并用 `dujiang secret set` 保存其值。"

@@ -1,0 +1,3 @@
+name: shop
+command: [shop]
+cpu_millis: 500

@@ -1,0 +1,3 @@
+name: shop
+command: [shop]
+routes: [{ prefix: /, limits: { timeout_s: 120 } }]

@@ -1,0 +1,13 @@
+version: 1
+level: should
+category: data
+scope: Migration
+title:
+  en: Constraints on live tables are added as NOT VALID
+  zh: 在用表的约束应以 NOT VALID 添加
+rationale:
+  en: Otherwise PostgreSQL scans the whole table while it blocks writes.
+  zh: 否则 PostgreSQL 会在阻塞写入的同时扫描全表。
+remedy:
+  en: Add NOT VALID, and run VALIDATE CONSTRAINT in a later migration.
+  zh: 加上 NOT VALID，并在之后的迁移中执行 VALIDATE CONSTRAINT。

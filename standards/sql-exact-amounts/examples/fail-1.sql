@@ -1,0 +1,1 @@
+CREATE TABLE orders (amount double precision);

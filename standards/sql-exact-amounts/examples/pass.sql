@@ -1,0 +1,1 @@
+CREATE TABLE orders (amount_minor bigint, latitude real);

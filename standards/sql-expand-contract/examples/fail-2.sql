@@ -1,0 +1,1 @@
+ALTER TABLE accounts RENAME note TO remark;

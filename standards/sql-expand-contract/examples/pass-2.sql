@@ -1,0 +1,2 @@
+-- dujiang: contract
+ALTER TABLE accounts DROP COLUMN note;

@@ -1,0 +1,1 @@
+CREATE TABLE notes (a int, b int, PRIMARY KEY (a, b));

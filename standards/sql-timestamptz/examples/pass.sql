@@ -1,0 +1,1 @@
+CREATE TABLE events (a timestamptz, b timestamp with time zone);

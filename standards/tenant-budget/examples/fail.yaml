@@ -1,0 +1,3 @@
+kind: Tenant
+metadata: { name: example }
+spec: { display: Example }

@@ -1,0 +1,3 @@
+kind: Unit
+metadata: { name: example }
+spec: { application: shop, home: dc-1, replicas: [dc-1, dc-2], slots: [0-16383], durability: synchronous }

@@ -1,0 +1,3 @@
+name: shop
+command: [shop]
+env: { OTEL_PROPAGATORS: b3 }
