@@ -131,7 +131,9 @@ def check_source(bank):
 
 
 def measure(runs):
-    with Bank(example=True) as bank:
+    with Bank(example=True) as bank, contextlib.ExitStack() as cleanup:
+        daemon = ["git", "daemon", f"--listen={NET}.1.1", "--reuseaddr", "--export-all", f"--base-path={bank.data.parent}"]
+        cleanup.callback(subprocess.Popen(daemon).terminate)
         stats, directory = {}, bank.data.with_name("shop")
         stats["check_s"], stats["check_mb"] = check_source(bank)
         bank.seed(3000, settle=False)
@@ -140,7 +142,7 @@ def measure(runs):
         (directory / "dujiang.yaml").write_text(json.dumps(SHOP))
         commit(directory, "start")
         stage = {"name": "dev", "application": "shop", "environment": "emei-loans-dev", "automatic": True}
-        apply(bank, "shop", source={"url": str(directory), "poll_s": 1}, stages=[stage])
+        apply(bank, "shop", source={"url": f"git://{NET}.1.1/shop", "poll_s": 1}, stages=[stage])
         with payments(bank, []):
             stats["push_s"] = []
             for number in range(runs + 1):

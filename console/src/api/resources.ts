@@ -1,6 +1,6 @@
 /** Requests to the generic resource and operation endpoints. */
 import type { Resource, ResourceDraft } from '../model/resource';
-import type { Operation } from './generated';
+import type { Operation, OperationResponse } from './generated';
 import { ApiError, apiPath, get, precondition, send } from './http';
 
 const dryRunQuery = (dryRun: boolean) => (dryRun ? '?dry_run=true' : '');
@@ -44,6 +44,6 @@ export class OperationStarter {
 export function controlOperation({ metadata, spec }: Operation, verb: 'approve' | 'reject' | 'pause' | 'resume' | 'cancel') {
   const pipeline = spec.target?.kind === 'pipelines' && verb !== 'approve' && verb !== 'reject' && spec.target.name;
   return pipeline
-    ? send<unknown>('POST', apiPath('pipelines', pipeline, 'operations', metadata.name), { verb })
-    : send<unknown>('POST', apiPath('operations', metadata.name, verb));
+    ? send<OperationResponse>('POST', apiPath('pipelines', pipeline, 'operations', metadata.name), { verb })
+    : send<OperationResponse>('POST', apiPath('operations', metadata.name, verb));
 }

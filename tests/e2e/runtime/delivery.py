@@ -22,7 +22,7 @@ class Pipelines(unittest.TestCase):
         dujiang("pipeline", "secret", "broken", "KEY", stdin="s3cret-value")
         failing = "echo '<testsuite><testcase name=\"a\"><failure/></testcase></testsuite>' > r.xml"
         for step, cause in [
-            ({"run": "echo $KEY; env; exit 3"}, "status 3"),
+            ({"run": "echo $KEY; env; exit 3"}, "exit status: 3"),
             ({"run": "sleep 600 & sleep 600", "timeout_s": 1}, "1 s"),
             ({"run": failing, "junit": "r.xml"}, "failed"),
             ({"run": "true", "junit": "r.xml"}, "r.xml"),
@@ -42,7 +42,7 @@ class Pipelines(unittest.TestCase):
         release = project.release("v1")
         [package] = DATA.glob(f"**/blobs/sha256/{cluster.get('release', release)['spec']['package_sha256']}")
         package.write_bytes(package.read_bytes().replace(b"X-Break", b"X-Brake"))
-        self.assertIn("digest", project.promote(release, status=EXIT_REJECTED))
+        self.assertIn("was altered", project.promote(release, status=EXIT_REJECTED))
 
 
 class Rollouts(unittest.TestCase):
@@ -139,7 +139,9 @@ class Rollouts(unittest.TestCase):
                 self.assertEqual((columns(), project.request("/").body), (["new"], "v2"))
         wait_for("the data center to run the release", lambda: project.via(NEAR).request("/").body == "v2")
         name = json.loads(dujiang("rollout", "status", "orders", "-o", "json"))["metadata"]["name"]
-        wait_for("signed evidence", lambda: dujiang("evidence", "verify", name))
+        report = Path(WORKSPACE.name, "evidence.json")
+        report.write_text(wait_for("signed evidence", lambda: dujiang("evidence", "show", name, "-o", "json")))
+        dujiang("evidence", "verify", report)
 
 
 class Standards(unittest.TestCase):
@@ -160,7 +162,7 @@ class Standards(unittest.TestCase):
         dujiang("approve", request["metadata"]["name"], "--yes", "--identity", approver)
         dujiang("operation", "watch", request["metadata"]["name"])
         new.deploy()
-        wait_for("the waiver to expire", lambda: dujiang("standards", "check", new.directory, "--published", status=EXIT_FAILED))
+        wait_for("the waiver to expire", lambda: dujiang("standards", "check", new.directory, "--published", "--zone", "dev-test", status=EXIT_FAILED))
         self.assertRegex(dujiang("standards", "scorecard"), "must: Application waived")
         self.assertIn("app-owner", new.deploy(status=EXIT_REJECTED, env={"A": "b"}))
 

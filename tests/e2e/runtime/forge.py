@@ -13,11 +13,10 @@ from pathlib import Path
 
 import cluster
 from cluster import DATA, EXIT_REJECTED, PREFIX, dujiang, run, wait_for
-from clients import TLS
 from pipelines import Project
 
 TOOLS = Path(__file__).resolve().parents[3] / "target/tools/delivery/bin"
-GITEA, REGISTRY, CONTROL = f"{PREFIX}.1.1:3000", f"{PREFIX}.1.1:5000", f"https://{PREFIX}.1.1:7000"
+GITEA, REGISTRY, CONSOLE = f"{PREFIX}.1.1:3000", f"{PREFIX}.1.1:5000", f"http://{PREFIX}.1.1:7080"
 PASSWORD = "gitea-password"
 # Gitea refuses to run as root.
 USER = {"user": "nobody"} if os.geteuid() == 0 else {}
@@ -41,13 +40,12 @@ class Forge(unittest.TestCase):
     def start_gitea(self):
         home, (host, port) = self.directory, GITEA.split(":")
         program, config = shutil.copy(TOOLS / "gitea", home), home / "app.ini"
-        shutil.copy(DATA / "ca.pem", home)
         config.write_text(
             f"[server]\nHTTP_ADDR={host}\nHTTP_PORT={port}\nROOT_URL=http://{GITEA}/\nDISABLE_SSH=true\n[database]\nDB_TYPE=sqlite3\n"
             "[security]\nINSTALL_LOCK=true\n[webhook]\nALLOWED_HOST_LIST=*\n"
         )
         config.chmod(0o666)
-        options = {"env": {"HOME": home, "GITEA_WORK_DIR": home, "PATH": "/usr/bin:/bin", "SSL_CERT_FILE": home / "ca.pem"}, "cwd": home, **USER}
+        options = {"env": {"HOME": home, "GITEA_WORK_DIR": home, "PATH": "/usr/bin:/bin"}, "cwd": home, **USER}
         for command in ["migrate"], ["admin", "user", "create", "--username", "li", "--password", PASSWORD, "--email", "li@bank.example", "--admin"]:
             subprocess.run([program, "--config", config, *command], check=True, stdout=subprocess.DEVNULL, **options)
         self.serve(program, "--config", config, "web", **options)
@@ -58,7 +56,7 @@ class Forge(unittest.TestCase):
         gitea("/user/repos", {"name": "pushed", "private": True})
         token = gitea("/users/li/tokens", {"name": "dujiang", "scopes": ["write:repository"]})["sha1"]
         source = {"url": f"http://{GITEA}/li/pushed.git", "status_url": f"http://{GITEA}/api/v1/repos/li/pushed/statuses/"}
-        project, webhook = Project("pushed", source=source, automatic=True), f"{CONTROL}/v1/pipelines/pushed/webhook"
+        project, webhook = Project("pushed", source=source, automatic=True), f"{CONSOLE}/v1/pipelines/pushed/webhook"
         for key, value in ("GIT_TOKEN", token), ("WEBHOOK_SECRET", "shared"):
             dujiang("pipeline", "secret", "pushed", key, stdin=value)
         hook = {"url": webhook, "content_type": "json", "secret": "shared"}
@@ -66,7 +64,7 @@ class Forge(unittest.TestCase):
 
         for headers in {}, {"X-Hub-Signature-256": "sha256=" + 64 * "0"}:
             with self.assertRaisesRegex(urllib.error.HTTPError, "403"):
-                urllib.request.urlopen(urllib.request.Request(webhook, b"{}", headers), context=TLS)
+                urllib.request.urlopen(urllib.request.Request(webhook, b"{}", headers))
         for script, state in ("true", "success"), ("false", "failure"):
             project.commit("v1", pipeline={"steps": [{"name": "test", "run": script}]})
             project.git("push", "-q", f"http://li:{PASSWORD}@{GITEA}/li/pushed.git", "main")

@@ -1,7 +1,11 @@
 """A Git project with a pipeline, and customers of its application."""
 
+import atexit
 import collections
+import functools
 import json
+import socket
+import subprocess
 import threading
 from pathlib import Path
 
@@ -9,12 +13,22 @@ import applications
 import cluster
 from applications import DEV, PROGRAMS, WORKSPACE
 from clients import Client
-from cluster import HOME, dujiang, run, wait_for
+from cluster import HOME, PREFIX, dujiang, run, wait_for
 
 STAFF = {"X-Channel": "staff"}
 STAFF_STEP = {"cohorts": ["staff"], "pause": True}
 # The tests run on busy machines, and are not about latency.
 ANALYSIS = {"min_requests": 10, "max_latency_ratio": 100}
+
+
+@functools.cache
+def git_server():
+    """Serves the workspace, which the sandbox of a build cannot read."""
+    address = f"{PREFIX}.1.1"
+    daemon = Path(run("git", "--exec-path").strip(), "git-daemon")
+    atexit.register(subprocess.Popen([daemon, f"--listen={address}", "--reuseaddr", "--export-all", f"--base-path={WORKSPACE.name}"]).kill)
+    wait_for("the Git server", lambda: socket.create_connection((address, 9418)).close(), lambda _: True)
+    return address
 
 
 class Project(Client):
@@ -40,7 +54,7 @@ class Project(Client):
         (self.directory / "migrations").mkdir(parents=True)
         (self.directory / "app.py").write_text((PROGRAMS / "release_fixture.py").read_text())
         self.git("init", "-qb", "main")
-        self.source = {"url": str(self.directory), **(source or {})}
+        self.source = {"url": f"git://{git_server()}/{name}", **(source or {})}
         self.configure(**stage)
 
     def configure(self, **stage):

@@ -101,7 +101,7 @@ impl<'a, F: Fn(&str) -> Command> Throwaway<'a, F> {
         let program = |name: &str| postgres_dir().join(name).display().to_string();
         let password_file = format!("--pwfile={}", write(dir, "password", password)?);
         let args = ["-D", &data, "-Uapp", "-Ascram-sha-256", "-N", "--no-instructions", &password_file];
-        self.run(&program("initdb"), &args)?;
+        self.run("sh", &[&["-c", r#""$0" "$@" > /dev/null"#, &program("initdb")], &args[..]].concat())?;
         let args = ["-D", &data, "-p", &port, "-k", "", "-h127.0.0.1", "-F", "--log-min-messages=fatal"];
         self.serve(&program("postgres"), &args, &port)?;
         let ready = format!("{} -qh 127.0.0.1 -p {port}", program("pg_isready"));

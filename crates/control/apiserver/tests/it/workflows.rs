@@ -40,7 +40,8 @@ const DATABASE_WORKFLOWS: [&str; 15] = [
     "verify-backup",
 ];
 /// These need instances and gateways. `tests/e2e/runtime/delivery.py` runs them.
-const DELIVERY_WORKFLOWS: [&str; 5] = ["pipeline-run", "rollout", "emergency-rollout", "rollback", "lift-hold"];
+const DELIVERY_WORKFLOWS: [&str; 5] =
+    ["pipeline-run", "rollout", "emergency-rollout", "rollback", "lift-hold"];
 const UNIT_KEY: &str = "units/unit-1";
 
 /// The server's driver, operated by the test, with a fleet that reports while a step waits.

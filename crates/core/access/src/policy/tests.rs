@@ -136,8 +136,13 @@ fn machine_actions_cannot_be_granted() {
     let policies = Policies::with_custom("permit (principal, action, resource);").unwrap();
     let denied = |action: &Action| policies.authorize("li", &all_roles, *action, &Object::default()).is_err();
     let denied: Vec<Action> = Action::ALL.iter().copied().filter(denied).collect();
-    let machines =
-        [Action::HostsJoin, Action::CertificatesIssue, Action::AgentsReport, Action::GatewaysReport];
+    let machines = [
+        Action::WebhooksReceive,
+        Action::HostsJoin,
+        Action::CertificatesIssue,
+        Action::AgentsReport,
+        Action::GatewaysReport,
+    ];
     assert_eq!(denied, machines);
     assert!(policies.authorize("li", &[].into(), Action::StatusRead, &Object::default()).is_err());
 }
