@@ -139,9 +139,8 @@ class Rollouts(unittest.TestCase):
                 self.assertEqual((columns(), project.request("/").body), (["new"], "v2"))
         wait_for("the data center to run the release", lambda: project.via(NEAR).request("/").body == "v2")
         name = json.loads(dujiang("rollout", "status", "orders", "-o", "json"))["metadata"]["name"]
-        report = Path(WORKSPACE.name, "evidence.json")
-        report.write_text(wait_for("signed evidence", lambda: dujiang("evidence", "show", name, "-o", "json")))
-        dujiang("evidence", "verify", report)
+        wait_for("the evidence", lambda: "failover" in dujiang("evidence", "list") and dujiang("evidence", "show", name))
+        dujiang("evidence", "verify")
 
 
 class Standards(unittest.TestCase):
@@ -172,8 +171,8 @@ class Standards(unittest.TestCase):
         standard["examples"] = {f"{name}.yaml": f"name: a\ncommand: [a]\nenv: {{ODD: '{odd}'}}" for name, odd in [("pass", "no"), ("fail", "yes")]}
         for enforcement in "audit", "warn", "enforce":
             cluster.apply("Standard", "fragile", **{**standard, "enforcement": enforcement})
-        self.assertIn("cannot be evaluated", new.deploy(status=EXIT_REJECTED, owner="suite"))
+        self.assertIn("cannot be evaluated", new.deploy(status=EXIT_REJECTED, owner="suite", env={"A": "b"}))
         request = json.loads(dujiang("standards", "set", "fragile", "audit", "-o", "json"))
         dujiang("approve", request["metadata"]["name"], "--yes", "--identity", approver)
         dujiang("operation", "watch", request["metadata"]["name"])
-        new.deploy(owner="suite")
+        new.deploy(owner="suite", env={"A": "b"})
