@@ -29,7 +29,7 @@ SHOP = {
 
 def commit(directory, version):
     (directory / "version").write_text(version)
-    for args in ["init", "-qb", "main"], ["add", "-A"], ["commit", "-qm", version]:
+    for args in ["-c", "init.defaultBranch=main", "init", "-q"], ["add", "-A"], ["commit", "-qm", version]:
         subprocess.run(["git", "-c", "user.name=bench", "-c", "user.email=bench@example.org", *args], cwd=directory, check=True)
 
 
