@@ -96,6 +96,7 @@ register! {
         Release => release,
         Rollout => rollout,
         Standards => standards,
+        Mainframe => mainframe,
     }
     "Cloud" {
         Env => environment,

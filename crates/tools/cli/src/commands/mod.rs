@@ -35,6 +35,7 @@ pub mod login;
 pub mod logout;
 pub mod logs;
 pub mod machine;
+pub mod mainframe;
 pub mod manifest;
 pub mod move_unit;
 pub mod operation;

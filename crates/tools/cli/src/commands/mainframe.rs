@@ -1,0 +1,264 @@
+//! `dujiang mainframe`: shows copybook layouts, and converts datasets.
+
+use std::fs::File;
+use std::io::{self, BufRead, BufReader, BufWriter, Write as _};
+use std::path::{Path, PathBuf};
+
+use dujiang_devcluster::Failure;
+use dujiang_mainframe::{
+    CodePage, Codec, CodecOptions, DecodeObserver, Framing, Layout, OutputFormat, RecordFormat, Reject,
+    StreamError, Totals, decode, encode,
+};
+use serde_json::json;
+
+use crate::context::Context;
+use crate::output::{self, Format};
+use crate::progress::Progress;
+use crate::table::Table;
+
+const BUFFER_BYTES: usize = 256 << 10;
+
+/// Read and write mainframe datasets; needs no platform
+#[derive(Debug, clap::Args)]
+#[command(after_help = "\
+Examples:
+  dujiang mainframe layout ACCOUNT.cpy
+  dujiang mainframe decode --copybook ACCOUNT.cpy --code-page 1388 ACCOUNTS.dat")]
+pub struct Args {
+    #[command(subcommand)]
+    command: Command,
+}
+
+#[derive(Debug, clap::Subcommand)]
+enum Command {
+    /// Show the offset, length and type of each item of a copybook
+    #[command(after_help = "Example:\n  dujiang mainframe layout ACCOUNT.cpy")]
+    Layout {
+        /// The copybook
+        copybook: PathBuf,
+        /// A further directory with members for COPY; can be repeated
+        #[arg(short = 'I', long, value_name = "DIR")]
+        include: Vec<PathBuf>,
+        /// Output format
+        #[arg(short, long, value_enum, default_value_t)]
+        output: Format,
+    },
+    /// Convert a dataset to JSON lines or CSV; exits with 1 if a record is rejected
+    #[command(
+        after_help = "Example:\n  dujiang mainframe decode --copybook EXPORT.cpy --select REC-TYPE=A:ACCOUNT-DATA EXPORT.dat"
+    )]
+    Decode {
+        /// The dataset, or - for standard input
+        input: PathBuf,
+        #[command(flatten)]
+        dataset: Dataset,
+        /// The file for rejected records, which is written only if there are any
+        #[arg(long, value_name = "FILE", default_value = "rejects.jsonl")]
+        rejects: PathBuf,
+        /// Output format
+        #[arg(short, long, default_value = "json", value_parser = ["json", "csv"])]
+        output: String,
+    },
+    /// Convert JSON lines to a dataset; decoded records are restored byte for byte
+    #[command(
+        after_help = "Example:\n  dujiang mainframe encode --copybook ACCOUNT.cpy accounts.jsonl --out ACCOUNTS.dat"
+    )]
+    Encode {
+        /// The JSON lines, or - for standard input
+        input: PathBuf,
+        #[command(flatten)]
+        dataset: Dataset,
+        /// The dataset, which is written only if every line is valid
+        #[arg(long, value_name = "FILE")]
+        out: PathBuf,
+        /// Output format
+        #[arg(short, long, value_enum, default_value_t)]
+        output: Format,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+struct Dataset {
+    /// The copybook
+    #[arg(long, value_name = "FILE")]
+    copybook: PathBuf,
+    /// A further directory with members for COPY; can be repeated
+    #[arg(short = 'I', long, value_name = "DIR")]
+    include: Vec<PathBuf>,
+    /// 037, 500, 1047, 1140, or Chinese 935 or 1388
+    #[arg(long, value_name = "CCSID", default_value = "037")]
+    code_page: u16,
+    /// Selects an item of REDEFINES, as FIELD=VALUE:ITEM or CONDITION:ITEM; can be repeated
+    #[arg(long, value_name = "RULE")]
+    select: Vec<String>,
+    /// Whether the fields after a table with DEPENDING ON move up, or the table keeps its full size
+    #[arg(long, default_value = "shrink", value_parser = ["shrink", "full"])]
+    occurs: String,
+    /// Allow binary items to exceed their picture, as with TRUNC(BIN)
+    #[arg(long)]
+    trunc_bin: bool,
+    /// Fixed length, record descriptor words, or blocks of such records
+    #[arg(long, default_value = "fixed", value_parser = ["fixed", "rdw", "bdw"])]
+    records: String,
+    /// The length of fixed records [default: the layout's]
+    #[arg(long, value_name = "BYTES", value_parser = clap::value_parser!(u32).range(1..=1 << 20))]
+    record_length: Option<u32>,
+    /// The length in a descriptor word excludes the word itself
+    #[arg(long)]
+    length_excludes_header: bool,
+    /// The length in a descriptor word is little-endian
+    #[arg(long)]
+    little_endian: bool,
+}
+
+impl Dataset {
+    fn load(&self) -> Result<(Codec, Framing), Failure> {
+        let layout = Layout::read(&self.copybook, &self.include).map_err(Failure::usage)?;
+        let code_page = CodePage::load(self.code_page).map_err(Failure::usage)?;
+        if let Some(edition) = code_page.edition() {
+            eprintln!("note: CCSID {} follows {edition}", self.code_page);
+        }
+        let options = CodecOptions {
+            selections: self.select.clone(),
+            has_full_tables: self.occurs == "full",
+            has_full_range_binary: self.trunc_bin,
+        };
+        let codec = Codec::new(layout, code_page, &options).map_err(Failure::usage)?;
+        for name in codec.unselected() {
+            eprintln!("note: the redefinitions of {name} are ignored; choose among them with --select");
+        }
+        let format = match self.records.as_str() {
+            "rdw" => RecordFormat::Variable,
+            "bdw" => RecordFormat::Blocked,
+            _ => RecordFormat::Fixed(
+                self.record_length.map_or(codec.record_length(), |length| length as usize),
+            ),
+        };
+        Ok((
+            codec,
+            Framing {
+                format,
+                excludes_header: self.length_excludes_header,
+                is_little_endian: self.little_endian,
+            },
+        ))
+    }
+}
+
+/// Opens a file or standard input. Also returns the size of a regular file.
+fn open(path: &Path) -> Result<(impl BufRead, Option<u64>), Failure> {
+    let file = File::open(if path == Path::new("-") { Path::new("/dev/stdin") } else { path })
+        .map_err(Failure::file("read", path))?;
+    let size = file.metadata().ok().filter(std::fs::Metadata::is_file).map(|metadata| metadata.len());
+    Ok((BufReader::with_capacity(BUFFER_BYTES, file), size))
+}
+
+fn show(progress: &Progress, totals: Totals, size: Option<u64>) {
+    let percent = size.and_then(|size| (100 * totals.bytes).checked_div(size)).map(|it| format!(", {it} %"));
+    progress.update(format_args!(
+        "{} records{}",
+        totals.written + totals.rejected,
+        percent.unwrap_or_default()
+    ));
+}
+
+struct Observer<'a> {
+    path: &'a Path,
+    file: Option<File>,
+    first: Option<Reject>,
+    progress: Progress,
+    size: Option<u64>,
+}
+
+impl DecodeObserver for Observer<'_> {
+    fn reject(&mut self, reject: Reject) -> io::Result<()> {
+        // An earlier run's rejects may be the only record of them.
+        let create = || {
+            File::create_new(self.path).map_err(|error| {
+                io::Error::other(format!("cannot create {}: {error}; see --rejects", self.path.display()))
+            })
+        };
+        let file = self.file.take().map_or_else(create, Ok)?;
+        self.file.insert(file).write_all(format!("{}\n", json!(reject)).as_bytes())?;
+        self.first.get_or_insert(reject);
+        Ok(())
+    }
+
+    fn progress(&mut self, totals: Totals) {
+        show(&self.progress, totals, self.size);
+    }
+}
+
+/// Runs the command.
+pub fn run(args: &Args, _: &Context) -> Result<(), Failure> {
+    match &args.command {
+        Command::Layout { copybook, include, output } => {
+            print(&Layout::read(copybook, include).map_err(Failure::usage)?, *output)
+        }
+        Command::Decode { input, dataset, rejects, output } => {
+            let ((codec, framing), (reader, size)) = (dataset.load()?, open(input)?);
+            framing.check_size(size.unwrap_or_default()).map_err(|cause| {
+                Failure::usage(cause).hint("check the copybook, --records and --record-length")
+            })?;
+            let format = if output == "csv" { OutputFormat::Csv } else { OutputFormat::JsonLines };
+            let mut observer =
+                Observer { path: rejects, file: None, first: None, progress: Progress::new(), size };
+            let result = decode((&codec, framing), reader, (format, io::stdout().lock()), &mut observer);
+            observer.progress.clear();
+            match (result, observer.first) {
+                (Err(StreamError::Io(error)), _) if error.kind() == io::ErrorKind::BrokenPipe => Ok(()),
+                (Err(error), _) => Err(Failure::failed(format!("{}: {error}", input.display()))),
+                (Ok(_), None) => Ok(()),
+                (
+                    Ok(Totals { written, rejected, .. }),
+                    Some(Reject { record, field, offset, bytes, reason, .. }),
+                ) => {
+                    let first =
+                        format!("record {record}, {field} at offset {offset} ({bytes:.40}): {reason}");
+                    let message = format!(
+                        "{rejected} of {} records were rejected; the first is {first}",
+                        written + rejected
+                    );
+                    Err(Failure::failed(message).hint(format!("{} has all of them", rejects.display())))
+                }
+            }
+        }
+        Command::Encode { input, dataset, out, output } => {
+            let ((codec, framing), (reader, size), progress) =
+                (dataset.load()?, open(input)?, Progress::new());
+            let dir = out.parent().filter(|dir| *dir != Path::new("")).unwrap_or(Path::new("."));
+            let file = tempfile::NamedTempFile::new_in(dir).map_err(Failure::file("write", out))?;
+            let result =
+                encode((&codec, framing), reader, BufWriter::with_capacity(BUFFER_BYTES, &file), &|totals| {
+                    show(&progress, totals, size)
+                });
+            progress.clear();
+            let totals = result.map_err(|error| Failure::failed(format!("{}: {error}", input.display())))?;
+            file.as_file()
+                .sync_all()
+                .and_then(|()| Ok(file.persist(out)?))
+                .map_err(Failure::file("write", out))?;
+            if *output == Format::Json {
+                output::json(&totals)
+            } else {
+                output::line(format_args!("{}: {} records", out.display(), totals.written))
+            }
+        }
+    }
+}
+
+fn print(layout: &Layout, format: Format) -> Result<(), Failure> {
+    if format == Format::Json {
+        return output::json(&json!({"record_length": layout.record_length(), "items": layout.rows()}));
+    }
+    let mut table = Table::new(&["ITEM", "OFFSET", "LENGTH", "TYPE", "CLAUSES"]);
+    for row in layout.rows() {
+        let name = format!("{}{:02} {}", "  ".repeat(row.depth), row.level, row.name);
+        table.row(
+            [name, row.offset.to_string(), row.length.to_string(), row.kind.to_owned(), row.clauses]
+                .map(Into::into),
+        );
+    }
+    table.print()?;
+    output::line(format_args!("The record has at most {} bytes.", layout.record_length()))
+}

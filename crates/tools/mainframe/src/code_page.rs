@@ -1,0 +1,137 @@
+//! EBCDIC code pages, as lookup tables that are read from the system's `iconv` program.
+
+use std::collections::HashMap;
+use std::io::Write as _;
+use std::process::{Command, Stdio};
+
+/// The supported coded character set identifiers.
+pub const CCSIDS: [u16; 6] = [37, 500, 1047, 1140, 935, 1388];
+/// A space in every code page. Two are a double-byte space.
+pub(crate) const SPACE: u8 = 0x40;
+const SHIFT_OUT: u8 = 0x0E;
+const SHIFT_IN: u8 = 0x0F;
+const LINE_FEED: u8 = 0x25;
+
+/// The characters of one CCSID.
+#[derive(Debug)]
+pub struct CodePage {
+    ccsid: u16,
+    single: [Option<char>; 256],
+    /// By big-endian code; empty for a single-byte code page.
+    double: Vec<Option<char>>,
+    /// A code above 255 has two bytes.
+    codes: HashMap<char, u16>,
+    /// The ASCII characters that JSON does not escape; 0 for all other bytes.
+    pub(crate) plain: [u8; 256],
+}
+
+/// Converts each sequence on its own line, which stays empty if the sequence is invalid.
+fn convert(ccsid: u16, sequences: &[Vec<u8>]) -> Result<Vec<Option<char>>, String> {
+    let (name, input) = (format!("IBM{ccsid:03}"), sequences.join(&LINE_FEED));
+    let mut command = Command::new("iconv");
+    command
+        .args(["-c", "-f", &name, "-t", "UTF-8"])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .stderr(Stdio::null());
+    let output = command.spawn().and_then(|mut child| {
+        let stdin = child.stdin.take();
+        std::thread::scope(|scope| {
+            scope.spawn(|| stdin.map(|mut stdin| stdin.write_all(&input)));
+            child.wait_with_output()
+        })
+    });
+    let output = output.map_err(|error| format!("cannot run iconv: {error}; install libc-bin"))?;
+    let table: Vec<_> =
+        String::from_utf8_lossy(&output.stdout).split('\n').map(|line| line.chars().next()).collect();
+    if table.len() == sequences.len() {
+        Ok(table)
+    } else {
+        Err(format!("iconv does not support {name}; install glibc's converters"))
+    }
+}
+
+impl CodePage {
+    /// Loads one of [`CCSIDS`].
+    pub fn load(ccsid: u16) -> Result<Self, String> {
+        if !CCSIDS.contains(&ccsid) {
+            return Err(format!("the code page {ccsid} is not one of {CCSIDS:?}"));
+        }
+        let is_mixed = matches!(ccsid, 935 | 1388);
+        let is_special = |byte: u8| byte == LINE_FEED || is_mixed && matches!(byte, SHIFT_OUT | SHIFT_IN);
+        let bytes: Vec<Vec<u8>> =
+            (0..=255).map(|byte| if is_special(byte) { vec![] } else { vec![byte] }).collect();
+        let mut single = [None; 256];
+        single.copy_from_slice(&convert(ccsid, &bytes)?);
+        single[usize::from(LINE_FEED)] = Some('\n');
+        let shifted = |code: u16| match code.to_be_bytes() {
+            [high @ 0x40..=0xFE, low @ 0x40..=0xFE] => vec![SHIFT_OUT, high, low, SHIFT_IN],
+            _ => vec![],
+        };
+        let double = if is_mixed {
+            convert(ccsid, &(0..=u16::MAX).map(shifted).collect::<Vec<_>>())?
+        } else {
+            Vec::new()
+        };
+        let coded = double.iter().zip(0..=u16::MAX).chain(single.iter().zip(0..=u16::MAX));
+        let codes: HashMap<char, u16> =
+            coded.filter_map(|(character, code)| Some(((*character)?, code))).collect();
+        let plain = std::array::from_fn(|index| {
+            let character = single[index].filter(|it| {
+                matches!(it, ' '..='~') && !"\"\\".contains(*it) && usize::from(codes[it]) == index
+            });
+            character.and_then(|it| u8::try_from(it).ok()).unwrap_or_default()
+        });
+        Ok(Self { ccsid, single, double, codes, plain })
+    }
+
+    /// For CCSID 1388, states the edition of the table. IBM has moved 25 characters out of the private use area.
+    pub fn edition(&self) -> Option<&'static str> {
+        let probe = self.double.get(0xCE57).filter(|_| self.ccsid == 1388)?;
+        Some(if *probe == Some('\u{E816}') {
+            "the original table, in which CE57 is U+E816"
+        } else {
+            "the updated table, in which CE57 is U+20087"
+        })
+    }
+
+    /// Decodes one field. A graphic field consists of double-byte characters without shifts; any other starts unshifted.
+    pub(crate) fn decode(&self, mut bytes: &[u8], is_graphic: bool) -> Result<String, String> {
+        let (mut text, mut is_shifted, can_shift) =
+            (String::new(), is_graphic, !is_graphic && !self.double.is_empty());
+        while let [first, rest @ ..] = bytes {
+            if can_shift && *first == [SHIFT_OUT, SHIFT_IN][usize::from(is_shifted)] {
+                (is_shifted, bytes) = (!is_shifted, rest);
+                continue;
+            }
+            let Some((code, rest)) = bytes.split_at_checked(1 + usize::from(is_shifted)) else { break };
+            let index = code.iter().fold(0, |index, byte| index << 8 | usize::from(*byte));
+            let character =
+                if is_shifted { self.double.get(index).copied().flatten() } else { self.single[index] };
+            text.push(
+                character.ok_or_else(|| format!("{index:02X} is not a character of CCSID {}", self.ccsid))?,
+            );
+            bytes = rest;
+        }
+        if is_shifted == is_graphic { Ok(text) } else { Err("a shift-in is missing".to_owned()) }
+    }
+
+    /// The inverse of [`Self::decode`], without padding.
+    pub(crate) fn encode(&self, text: &str, is_graphic: bool) -> Result<Vec<u8>, String> {
+        let (mut bytes, mut is_shifted) = (Vec::new(), is_graphic);
+        for character in text.chars() {
+            let code = self.codes.get(&character).filter(|code| !is_graphic || **code > 0xFF);
+            let kind = if is_graphic { "double-byte " } else { "" };
+            let [high, low] = code
+                .ok_or_else(|| format!("{character:?} is not a {kind}character of CCSID {}", self.ccsid))?
+                .to_be_bytes();
+            if is_shifted != (high != 0) {
+                bytes.push([SHIFT_OUT, SHIFT_IN][usize::from(is_shifted)]);
+                is_shifted = !is_shifted;
+            }
+            bytes.extend(is_shifted.then_some(high).into_iter().chain([low]));
+        }
+        bytes.extend((is_shifted != is_graphic).then_some(SHIFT_IN));
+        Ok(bytes)
+    }
+}

@@ -1,0 +1,101 @@
+//! Numeric-edited pictures, such as `$$$,$$9.99CR`.
+
+/// The symbols of a picture, in which `C` stands for `CR` and `D` for `DB`.
+#[derive(Debug, Clone)]
+pub(crate) struct EditedPicture {
+    symbols: Vec<char>,
+    /// The symbol of floating insertion, and the index of its first occurrence, which holds no digit.
+    floating: Option<(char, usize)>,
+    is_blank_when_zero: bool,
+}
+
+impl EditedPicture {
+    pub(crate) fn new(symbols: Vec<char>, is_blank_when_zero: bool) -> Self {
+        let first = |symbol: char| symbols.iter().position(|it| *it == symbol);
+        let is_repeated = |symbol: &char| first(*symbol) != symbols.iter().rposition(|it| it == symbol);
+        let floating = "$+-".chars().find(is_repeated).and_then(|symbol| Some((symbol, first(symbol)?)));
+        Self { symbols, floating, is_blank_when_zero }
+    }
+
+    fn is_digit(&self, index: usize) -> bool {
+        let symbol = self.symbols[index];
+        "9Z*".contains(symbol)
+            || self.floating.is_some_and(|(floating, first)| symbol == floating && index != first)
+    }
+
+    fn widths(&self) -> impl Iterator<Item = usize> {
+        self.symbols.iter().map(|symbol| usize::from(*symbol != 'V') + usize::from("CD".contains(*symbol)))
+    }
+
+    pub(crate) fn size(&self) -> usize {
+        self.widths().sum()
+    }
+
+    pub(crate) fn digits(&self) -> usize {
+        (0..self.symbols.len()).filter(|index| self.is_digit(*index)).count()
+    }
+
+    pub(crate) fn decimals(&self) -> usize {
+        (0..self.symbols.len())
+            .skip_while(|index| !".V".contains(self.symbols[*index]))
+            .filter(|index| self.is_digit(*index))
+            .count()
+    }
+
+    pub(crate) fn is_signed(&self) -> bool {
+        self.symbols.iter().any(|it| "+-CD".contains(*it))
+    }
+
+    /// The text that a `MOVE` of the unscaled value produces. The value must fit.
+    pub(crate) fn edit(&self, value: i128) -> String {
+        let fill = if self.symbols.contains(&'*') { '*' } else { ' ' };
+        if value == 0 && (self.is_blank_when_zero || !self.symbols.contains(&'9')) {
+            let filled = |(symbol, width)| {
+                std::iter::repeat_n(if fill == '*' && symbol == '.' { '.' } else { fill }, width)
+            };
+            return self.symbols.iter().copied().zip(self.widths()).flat_map(filled).collect();
+        }
+        let inserted = |symbol: char| match (symbol, value < 0) {
+            ('+' | '-', true) => '-',
+            ('-', false) | ('B', _) => ' ',
+            _ => symbol,
+        };
+        let all = format!("{:01$}", value.unsigned_abs(), self.digits());
+        let (mut digits, mut text, mut is_suppressing, mut has_started) =
+            (all.chars(), String::new(), true, false);
+        for (index, symbol) in self.symbols.iter().copied().enumerate() {
+            let digit = self.is_digit(index).then(|| digits.next()).flatten();
+            let is_floating = self.floating.is_some_and(|(floating, _)| floating == symbol);
+            if is_suppressing && ("9.V".contains(symbol) || digit.is_some_and(|it| it != '0')) {
+                is_suppressing = false;
+                if let Some((floating, _)) = self.floating.filter(|_| has_started) {
+                    text.pop();
+                    text.push(inserted(floating));
+                }
+            }
+            has_started |= is_floating || digit.is_some();
+            match symbol {
+                'V' => {}
+                'C' | 'D' if value >= 0 => text.push_str("  "),
+                'C' => text.push_str("CR"),
+                'D' => text.push_str("DB"),
+                _ if is_suppressing && has_started => text.push(fill),
+                _ => text.push(digit.unwrap_or_else(|| inserted(symbol))),
+            }
+        }
+        text
+    }
+
+    /// The unscaled value of a text; `None` if no value is edited to exactly this text.
+    pub(crate) fn parse(&self, text: &str) -> Option<i128> {
+        let (mut characters, mut value) = (text.chars(), 0);
+        for (index, width) in self.widths().enumerate() {
+            let character = characters.by_ref().take(width).last();
+            if self.is_digit(index) {
+                value = value * 10 + i128::from(character?.to_digit(10).unwrap_or_default());
+            }
+        }
+        let value = if text.contains(['-', 'C', 'D']) { -value } else { value };
+        (self.edit(value) == text).then_some(value)
+    }
+}

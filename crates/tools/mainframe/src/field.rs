@@ -1,0 +1,176 @@
+//! The types of elementary items, and the conversion of one value.
+
+use serde_json::Value;
+
+use crate::code_page::{CodePage, SPACE};
+use crate::float;
+use crate::number::{Number, Representation};
+
+/// What an elementary item holds.
+#[derive(Debug, Clone)]
+pub(crate) enum FieldType {
+    Text { encoding: TextEncoding, is_justified: bool },
+    Number(Number),
+    Float,
+}
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum TextEncoding {
+    /// `PIC X`, with shifts in a mixed code page.
+    Alphanumeric,
+    /// `PIC G`.
+    Graphic,
+    /// `PIC N`, in UTF-16BE.
+    National,
+}
+
+/// A decoded value that was appended to the output.
+pub(crate) struct Decoded {
+    /// The unscaled value of a number.
+    pub(crate) number: i128,
+    /// Whether encoding the value reproduces the bytes.
+    pub(crate) is_canonical: bool,
+}
+
+fn append(value: &Value, out: &mut Vec<u8>) {
+    out.extend_from_slice(value.to_string().as_bytes());
+}
+
+/// Appends unescaped ASCII text, which nearly all fields hold. Returns false if there is another character.
+fn append_plain(mut bytes: &[u8], code_page: &CodePage, out: &mut Vec<u8>) -> bool {
+    while let Some(rest) = bytes.strip_suffix(&[SPACE; 8]) {
+        bytes = rest;
+    }
+    while let [rest @ .., SPACE] = bytes {
+        bytes = rest;
+    }
+    let start = out.len();
+    out.push(b'"');
+    out.extend(bytes.iter().map(|byte| code_page.plain[usize::from(*byte)]));
+    out.push(b'"');
+    let is_plain = out[start..].iter().fold(true, |is_plain, byte| is_plain & (*byte != 0));
+    out.truncate(if is_plain { out.len() } else { start });
+    is_plain
+}
+
+impl FieldType {
+    pub(crate) fn describe(&self) -> &'static str {
+        match self {
+            Self::Text { encoding: TextEncoding::Alphanumeric, .. } => "text",
+            Self::Text { encoding: TextEncoding::Graphic, .. } => "graphic",
+            Self::Text { encoding: TextEncoding::National, .. } => "national",
+            Self::Float => "float",
+            Self::Number(number) => match number.representation {
+                Representation::Zoned { .. } => "zoned",
+                Representation::Packed => "packed",
+                Representation::Binary { .. } => "binary",
+                Representation::Edited(_) => "edited",
+            },
+        }
+    }
+
+    /// Appends the JSON value of the bytes. Text loses its padding.
+    pub(crate) fn decode(
+        &self,
+        bytes: &[u8],
+        code_page: &CodePage,
+        out: &mut Vec<u8>,
+    ) -> Result<Decoded, String> {
+        let value = match self {
+            Self::Text { encoding: TextEncoding::Alphanumeric, is_justified: false }
+                if append_plain(bytes, code_page, out) =>
+            {
+                return Ok(Decoded { number: 0, is_canonical: true });
+            }
+            Self::Text { encoding, is_justified } => {
+                let text = if *encoding == TextEncoding::National {
+                    let units: Vec<u16> =
+                        bytes.chunks_exact(2).map(|pair| u16::from_be_bytes([pair[0], pair[1]])).collect();
+                    String::from_utf16(&units).map_err(|_| "it is not UTF-16")?
+                } else {
+                    code_page.decode(bytes, *encoding == TextEncoding::Graphic)?
+                };
+                let space = if *encoding == TextEncoding::Graphic { '\u{3000}' } else { ' ' };
+                Value::from(if *is_justified {
+                    text.trim_start_matches(space)
+                } else {
+                    text.trim_end_matches(space)
+                })
+            }
+            Self::Float => Value::from(float::read(bytes)),
+            Self::Number(number) => {
+                let (value, is_canonical) = match &number.representation {
+                    Representation::Edited(picture) => (
+                        picture
+                            .parse(&code_page.decode(bytes, false)?)
+                            .ok_or("it does not match its picture")?,
+                        true,
+                    ),
+                    _ => number.read(bytes)?,
+                };
+                let quote = (!number.is_small_integer()).then_some(b'"');
+                out.extend(quote);
+                number.format(value, out);
+                out.extend(quote);
+                return Ok(Decoded { number: value, is_canonical });
+            }
+        };
+        append(&value, out);
+        let mut again = vec![0; bytes.len()];
+        Ok(Decoded {
+            number: 0,
+            is_canonical: self.encode(&value, code_page, &mut again).is_ok() && again == bytes,
+        })
+    }
+
+    /// Stores a JSON value, and returns the unscaled value of a number.
+    pub(crate) fn encode(
+        &self,
+        value: &Value,
+        code_page: &CodePage,
+        bytes: &mut [u8],
+    ) -> Result<i128, String> {
+        match (self, value) {
+            (Self::Text { encoding, is_justified }, Value::String(text)) => {
+                let (encoded, space) = match encoding {
+                    TextEncoding::National => {
+                        (text.encode_utf16().flat_map(u16::to_be_bytes).collect(), [0, b' '])
+                    }
+                    _ => (code_page.encode(text, *encoding == TextEncoding::Graphic)?, [SPACE; 2]),
+                };
+                let padding = bytes
+                    .len()
+                    .checked_sub(encoded.len())
+                    .ok_or_else(|| format!("it needs {} bytes, and has {}", encoded.len(), bytes.len()))?;
+                for (index, byte) in bytes.iter_mut().enumerate() {
+                    *byte = space[index % 2];
+                }
+                bytes[if *is_justified { padding } else { 0 }..][..encoded.len()].copy_from_slice(&encoded);
+                Ok(0)
+            }
+            (Self::Text { .. }, _) => Err("it must be a string".to_owned()),
+            (Self::Float, _) if value.as_f64().is_some_and(|value| float::write(value, bytes)) => Ok(0),
+            (Self::Float, _) => {
+                Err("it must be a number within the range of hexadecimal floating point".to_owned())
+            }
+            (Self::Number(number), _) => {
+                let value = match value {
+                    Value::String(text) => number.parse(text)?,
+                    Value::Number(integer) if !integer.is_f64() => number.parse(&integer.to_string())?,
+                    _ => {
+                        return Err(
+                            r#"it must be an integer, or a decimal in a string such as "12.50""#.to_owned()
+                        );
+                    }
+                };
+                match &number.representation {
+                    Representation::Edited(picture) => {
+                        bytes.copy_from_slice(&code_page.encode(&picture.edit(value), false)?)
+                    }
+                    _ => number.write(value, bytes),
+                }
+                Ok(value)
+            }
+        }
+    }
+}

@@ -1,0 +1,166 @@
+//! Record formats: fixed length, or with record and block descriptor words (*z/OS DFSMS Using Data Sets*).
+
+use std::io::{self, ErrorKind, Read, Write};
+
+const WORD: usize = 4;
+const BLOCK_MAX: usize = 32_760;
+
+/// How records are delimited.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum RecordFormat {
+    /// All have this length.
+    Fixed(usize),
+    /// Each follows a record descriptor word.
+    Variable,
+    /// Such records are in blocks, each of which follows a block descriptor word.
+    Blocked,
+}
+
+/// The record format of a file.
+#[derive(Debug, Clone, Copy)]
+pub struct Framing {
+    /// The format.
+    pub format: RecordFormat,
+    /// Whether a descriptor word's length excludes its own four bytes. On z/OS it includes them.
+    pub excludes_header: bool,
+    /// Whether that length is little-endian.
+    pub is_little_endian: bool,
+}
+
+impl Framing {
+    pub(crate) fn fixed_length(self) -> Option<usize> {
+        if let RecordFormat::Fixed(length) = self.format { Some(length) } else { None }
+    }
+
+    /// Fails if a file of this size cannot consist of whole records.
+    pub fn check_size(self, size: u64) -> Result<(), String> {
+        match self.fixed_length().and_then(|length| Some((length, size.checked_rem(length as u64)?))) {
+            Some((length, remainder @ 1..)) => Err(format!(
+                "the file's {size} bytes are not a multiple of the record length {length}: {remainder} remain"
+            )),
+            _ => Ok(()),
+        }
+    }
+
+    fn word(self, content: usize) -> io::Result<[u8; WORD]> {
+        let length = u16::try_from(content + WORD * usize::from(!self.excludes_header))
+            .ok()
+            .filter(|it| *it <= 0x7FFF);
+        let length = length.ok_or_else(|| io::Error::other("a variable record exceeds 32 KiB"))?;
+        let [first, second] = if self.is_little_endian { length.to_le_bytes() } else { length.to_be_bytes() };
+        Ok([first, second, 0, 0])
+    }
+}
+
+pub(crate) struct RecordReader<R> {
+    input: R,
+    framing: Framing,
+    length_max: usize,
+    /// The bytes that were read.
+    pub(crate) position: u64,
+    block_remaining: usize,
+    pub(crate) starts_block: bool,
+}
+
+impl<R: io::BufRead> RecordReader<R> {
+    pub(crate) fn new(input: R, framing: Framing, length_max: usize) -> Self {
+        Self { input, framing, length_max, position: 0, block_remaining: 0, starts_block: false }
+    }
+
+    fn invalid(&self, cause: impl std::fmt::Display) -> io::Error {
+        io::Error::new(
+            ErrorKind::InvalidData,
+            format!("at byte {}: {cause}; check the record format", self.position),
+        )
+    }
+
+    fn fill(&mut self, buffer: &mut [u8]) -> io::Result<()> {
+        Read::read_exact(&mut self.input, buffer).map_err(|error| match error.kind() {
+            ErrorKind::UnexpectedEof => {
+                self.invalid(format_args!("the file ends within the next {} bytes", buffer.len()))
+            }
+            _ => error,
+        })
+    }
+
+    /// Reads a descriptor word, and returns the length of its content.
+    fn length(&mut self, kind: &str, max: usize) -> io::Result<usize> {
+        let mut word = [0; WORD];
+        self.fill(&mut word)?;
+        let length = if self.framing.is_little_endian { u16::from_le_bytes } else { u16::from_be_bytes }([
+            word[0], word[1],
+        ]);
+        let length = usize::from(length).checked_sub(WORD * usize::from(!self.framing.excludes_header));
+        let length = length.filter(|length| (1..=max).contains(length) && word[2..] == [0, 0]);
+        let length = length.ok_or_else(|| {
+            self.invalid(format_args!(
+                "{:08X} does not describe a {kind} of 1 to {max} bytes",
+                u32::from_be_bytes(word)
+            ))
+        })?;
+        self.position += WORD as u64;
+        Ok(length)
+    }
+
+    /// Reads the next record. Returns false at the end of the file.
+    pub(crate) fn next(&mut self, record: &mut Vec<u8>) -> io::Result<bool> {
+        if self.block_remaining == 0 && self.input.fill_buf()?.is_empty() {
+            return Ok(false);
+        }
+        let length = match self.framing.format {
+            RecordFormat::Fixed(length) => length,
+            RecordFormat::Variable => self.length("record", self.length_max)?,
+            RecordFormat::Blocked => {
+                self.starts_block = self.block_remaining == 0;
+                if self.starts_block {
+                    self.block_remaining = self.length("block", BLOCK_MAX)?;
+                }
+                let length =
+                    self.length("record", self.length_max.min(self.block_remaining.saturating_sub(WORD)))?;
+                self.block_remaining -= WORD + length;
+                length
+            }
+        };
+        record.resize(length, 0);
+        self.fill(record)?;
+        self.position += length as u64;
+        Ok(true)
+    }
+}
+
+pub(crate) struct RecordWriter<W> {
+    output: W,
+    framing: Framing,
+    block: Vec<u8>,
+}
+
+impl<W: Write> RecordWriter<W> {
+    pub(crate) fn new(output: W, framing: Framing) -> Self {
+        Self { output, framing, block: Vec::new() }
+    }
+
+    pub(crate) fn write(&mut self, record: &[u8], starts_block: bool) -> io::Result<()> {
+        if starts_block || self.block.len() + record.len() + 2 * WORD > BLOCK_MAX {
+            self.end_block()?;
+        }
+        let target: &mut dyn Write =
+            if self.framing.format == RecordFormat::Blocked { &mut self.block } else { &mut self.output };
+        if self.framing.fixed_length().is_none() {
+            target.write_all(&self.framing.word(record.len())?)?;
+        }
+        target.write_all(record)
+    }
+
+    fn end_block(&mut self) -> io::Result<()> {
+        if !self.block.is_empty() {
+            self.output.write_all(&self.framing.word(self.block.len())?)?;
+            self.output.write_all(&std::mem::take(&mut self.block))?;
+        }
+        Ok(())
+    }
+
+    pub(crate) fn finish(mut self) -> io::Result<()> {
+        self.end_block()?;
+        self.output.flush()
+    }
+}

@@ -1,0 +1,366 @@
+//! Arranges a copybook's entries in a tree, and assigns offsets and slack bytes.
+
+use std::iter::Peekable;
+use std::path::{Path, PathBuf};
+use std::vec::IntoIter;
+
+use serde::Serialize;
+
+use crate::field::FieldType;
+use crate::number::{Number, Representation};
+use crate::parser::{Entry, FILLER, entries};
+use crate::picture::{Description, SIZE_MAX};
+use crate::source::{CopybookError, expand};
+
+const EXTENSIONS: [&str; 6] = ["", ".cpy", ".CPY", ".cbl", ".CBL", ".cob"];
+
+/// A group or an elementary item. Offsets are those of the first occurrence, with every table at its full size.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Item {
+    pub(crate) entry: Entry,
+    /// Its index among all items.
+    pub(crate) id: usize,
+    pub(crate) offset: usize,
+    /// The size of one occurrence, including its slack bytes.
+    pub(crate) size: usize,
+    pub(crate) field: Option<FieldType>,
+    pub(crate) areas: Vec<Area>,
+    /// Its entries of level 88.
+    pub(crate) conditions: Vec<Entry>,
+    /// The ID of the counter of `DEPENDING ON`.
+    pub(crate) counter: Option<usize>,
+    pub(crate) is_in_table: bool,
+    /// Whether a table with `DEPENDING ON` starts before it.
+    pub(crate) follows_variable_table: bool,
+    /// The strictest `SYNC` boundary within it.
+    pub(crate) alignment: usize,
+}
+
+/// An item with those that redefine it.
+#[derive(Debug, Clone)]
+pub(crate) struct Area {
+    pub(crate) variants: Vec<Item>,
+}
+
+impl Item {
+    pub(crate) fn name(&self) -> &str {
+        &self.entry.name
+    }
+
+    pub(crate) fn extent(&self) -> usize {
+        self.size.saturating_mul(self.entry.occurs.as_ref().map_or(1, |occurs| occurs.max))
+    }
+
+    pub(crate) fn is_filler(&self) -> bool {
+        self.name() == FILLER
+    }
+
+    pub(crate) fn children(&self) -> impl Iterator<Item = &Self> {
+        self.areas.iter().flat_map(|area| &area.variants)
+    }
+
+    /// The item and all below it, in order.
+    pub(crate) fn descendants(&self) -> Vec<&Self> {
+        [self].into_iter().chain(self.children().flat_map(Self::descendants)).collect()
+    }
+}
+
+impl Area {
+    pub(crate) fn extent(&self) -> usize {
+        self.variants.iter().map(Item::extent).max().unwrap_or_default()
+    }
+}
+
+/// The structure of a record.
+#[derive(Debug, Clone)]
+pub struct Layout {
+    /// An unnamed group of the top-level items.
+    pub(crate) root: Item,
+    renames: Vec<LayoutRow>,
+}
+
+/// One entry of a copybook.
+#[derive(Debug, Clone, Serialize)]
+pub struct LayoutRow {
+    /// Its level number.
+    pub level: u8,
+    /// The number of groups that contain it.
+    pub depth: usize,
+    /// Its name. A `FILLER` group is numbered.
+    pub name: String,
+    /// Bytes from the start of the record to its first occurrence, with every table at its full size.
+    pub offset: usize,
+    /// Bytes of one occurrence.
+    pub length: usize,
+    /// `group`, `text`, `graphic`, `national`, `zoned`, `packed`, `binary`, `edited`, `float`, `condition` or `renames`.
+    #[serde(rename = "type")]
+    pub kind: &'static str,
+    /// Its picture, and its clauses that affect the layout.
+    pub clauses: String,
+}
+
+struct Builder {
+    entries: Peekable<IntoIter<Entry>>,
+    count: usize,
+    /// The names of the groups that are being built.
+    path: Vec<String>,
+    /// The integer items so far, by their qualified names, innermost first.
+    counters: Vec<(Vec<String>, usize)>,
+    has_variable_table: bool,
+    renames: Vec<Entry>,
+}
+
+impl Builder {
+    /// Reads the items below `group`, whose offset is set, and sets its size.
+    fn fill(&mut self, group: &mut Item, inherited: &Description) -> Result<(), CopybookError> {
+        let mut end = group.offset;
+        while let Some(entry) = self
+            .entries
+            .next_if(|it| it.level > group.entry.level && (it.level != 77 || group.entry.level == 0))
+        {
+            if entry.level == 66 {
+                self.renames.push(entry);
+                continue;
+            }
+            // Records implicitly redefine one another.
+            let is_record = matches!(entry.level, 1 | 77) && !group.areas.is_empty();
+            let area = group.areas.last().filter(|area| {
+                is_record || area.variants.iter().any(|it| Some(it.name()) == entry.redefines.as_deref())
+            });
+            if let (None, Some(name), 2..) = (area, &entry.redefines, entry.level) {
+                return Err(entry
+                    .start
+                    .error(format!("{} redefines {name}, which does not directly precede it", entry.name)));
+            }
+            let shared = area.map(|area| area.variants[0].offset);
+            let item = self.item(entry, shared.unwrap_or(end), group, inherited)?;
+            let error = |cause: &str| Err(item.entry.start.error(format!("{} {cause}", item.name())));
+            if !item.is_filler() && group.children().any(|other| other.name() == item.name()) {
+                return error("is declared twice in its group");
+            } else if shared.is_some_and(|offset| offset != item.offset) {
+                return error("needs SYNC slack bytes, which a redefinition cannot have");
+            } else if item.offset.saturating_add(item.extent()) > SIZE_MAX {
+                return error("ends beyond 1 MiB");
+            }
+            (end, group.alignment) =
+                (end.max(item.offset + item.extent()), group.alignment.max(item.alignment));
+            match group.areas.last_mut().filter(|_| shared.is_some()) {
+                Some(area) => area.variants.push(item),
+                None => group.areas.push(Area { variants: vec![item] }),
+            }
+        }
+        group.size = end - group.offset;
+        Ok(())
+    }
+
+    fn item(
+        &mut self,
+        entry: Entry,
+        offset: usize,
+        group: &Item,
+        inherited: &Description,
+    ) -> Result<Item, CopybookError> {
+        self.count += 1;
+        self.has_variable_table &= entry.level != 1;
+        let description = Description {
+            picture: entry.picture.clone(),
+            usage: entry.usage.unwrap_or(inherited.usage),
+            sign: entry.sign.unwrap_or(inherited.sign),
+            is_justified: entry.is_justified,
+            is_blank_when_zero: entry.is_blank_when_zero,
+        };
+        let (is_in_table, follows_variable_table) =
+            (group.is_in_table || entry.occurs.is_some(), self.has_variable_table);
+        let mut item = Item {
+            entry,
+            id: self.count,
+            offset,
+            is_in_table,
+            follows_variable_table,
+            alignment: 1,
+            ..Item::default()
+        };
+        item.entry.is_synchronized |= group.entry.is_synchronized;
+        item.counter = self.counter(&item.entry)?;
+        while let Some(condition) = self.entries.next_if(|it| it.level == 88) {
+            item.conditions.push(condition);
+        }
+        self.path.insert(0, item.name().to_owned());
+        let has_children =
+            self.entries.peek().is_some_and(|next| next.level > item.entry.level && next.level < 50);
+        if has_children && item.entry.picture.is_empty() {
+            self.fill(&mut item, &description)?;
+            if item.entry.occurs.is_some() {
+                item.size = item.size.next_multiple_of(item.alignment);
+            }
+            if item.is_filler() {
+                item.entry.name = format!("{FILLER}-{}", group.children().count() + 1);
+            }
+        } else {
+            let resolved = if has_children {
+                Err("a group cannot have a PICTURE".to_owned())
+            } else {
+                description.resolve()
+            };
+            let (field, size) =
+                resolved.map_err(|cause| item.entry.start.error(format!("{}: {cause}", item.name())))?;
+            item.alignment = match &field {
+                FieldType::Number(Number { representation: Representation::Binary { .. }, .. })
+                    if item.entry.is_synchronized =>
+                {
+                    size.min(4)
+                }
+                FieldType::Float if item.entry.is_synchronized => size,
+                _ => 1,
+            };
+            if matches!(field, FieldType::Number(Number { scale: 0, .. }))
+                && item.entry.occurs.is_none()
+                && !item.is_filler()
+            {
+                self.counters.push((self.path.clone(), item.id));
+            }
+            (item.offset, item.size, item.field) =
+                (offset.next_multiple_of(item.alignment), size, Some(field));
+        }
+        self.path.remove(0);
+        self.has_variable_table |= item.counter.is_some();
+        Ok(item)
+    }
+
+    /// The nearest preceding integer with the name in `DEPENDING ON`.
+    fn counter(&self, entry: &Entry) -> Result<Option<usize>, CopybookError> {
+        let Some(names @ [name, ..]) = entry.occurs.as_ref().map(|it| it.depending_on.as_slice()) else {
+            return Ok(None);
+        };
+        let found = self
+            .counters
+            .iter()
+            .rev()
+            .find(|(path, _)| path[0] == *name && names.iter().all(|it| path.contains(it)));
+        let message =
+            || format!("{} depends on {name}, which is not an integer earlier in the record", entry.name);
+        found.map(|(_, id)| Some(*id)).ok_or_else(|| entry.start.error(message()))
+    }
+}
+
+fn describe(ranges: &[(String, String)]) -> String {
+    let range = |(first, last): &(String, String)| {
+        if first == last { first.clone() } else { format!("{first} THRU {last}") }
+    };
+    ranges.iter().map(range).collect::<Vec<_>>().join(" ")
+}
+
+fn renaming(root: &Item, entry: &Entry) -> Option<LayoutRow> {
+    let ((first, last), items) = (entry.ranges.first()?, root.descendants());
+    let find = |name: &str| items.iter().find(|it| it.name() == name);
+    let (offset, last) = (find(first)?.offset, find(last)?);
+    let (name, length) = (entry.name.clone(), (last.offset + last.extent()).checked_sub(offset)?);
+    Some(LayoutRow {
+        level: entry.level,
+        depth: 0,
+        name,
+        offset,
+        length,
+        kind: "renames",
+        clauses: describe(&entry.ranges),
+    })
+}
+
+fn add_rows(item: &Item, depth: usize, rows: &mut Vec<LayoutRow>) {
+    let Entry { level, name, picture, redefines, occurs, .. } = &item.entry;
+    let occurs = occurs.as_ref().map(|it| match it.depending_on.first() {
+        Some(counter) => format!("OCCURS {} TO {} DEPENDING ON {counter}", it.min, it.max),
+        None => format!("OCCURS {}", it.max),
+    });
+    let clauses = [
+        Some(picture.clone()).filter(|it| !it.is_empty()),
+        redefines.as_ref().map(|it| format!("REDEFINES {it}")),
+        occurs,
+    ];
+    let (kind, clauses) = (
+        item.field.as_ref().map_or("group", FieldType::describe),
+        clauses.into_iter().flatten().collect::<Vec<_>>().join(" "),
+    );
+    let row = LayoutRow {
+        level: *level,
+        depth,
+        name: name.clone(),
+        offset: item.offset,
+        length: item.size,
+        kind,
+        clauses,
+    };
+    rows.push(row.clone());
+    for Entry { level, name, ranges, .. } in &item.conditions {
+        rows.push(LayoutRow {
+            level: *level,
+            depth: depth + 1,
+            name: name.clone(),
+            kind: "condition",
+            clauses: describe(ranges),
+            ..row
+        });
+    }
+    item.children().for_each(|child| add_rows(child, depth + 1, rows));
+}
+
+impl Layout {
+    /// Parses a copybook's text. `library` returns the text of a member that it copies.
+    pub fn parse(
+        file: &str,
+        text: &str,
+        library: &dyn Fn(&str) -> Option<String>,
+    ) -> Result<Self, CopybookError> {
+        let (mut tokens, mut root) = (Vec::new(), Item::default());
+        expand(file, text, library, 0, &mut tokens)?;
+        let entries = entries(&tokens)?.into_iter().peekable();
+        let mut builder = Builder {
+            entries,
+            count: 0,
+            path: Vec::new(),
+            counters: Vec::new(),
+            has_variable_table: false,
+            renames: Vec::new(),
+        };
+        builder.fill(&mut root, &Description::default())?;
+        if root.size == 0 {
+            return Err(CopybookError {
+                file: file.to_owned(),
+                line: 1,
+                message: "it describes no data".to_owned(),
+            });
+        }
+        let row = |entry: &Entry| {
+            renaming(&root, entry)
+                .ok_or_else(|| entry.start.error(format!("{} renames no range of items", entry.name)))
+        };
+        Ok(Self { renames: builder.renames.iter().map(row).collect::<Result<_, _>>()?, root })
+    }
+
+    /// Reads a copybook. Members are looked up in its directory, and then in `include`.
+    pub fn read(path: &Path, include: &[PathBuf]) -> Result<Self, String> {
+        let read =
+            |path: &Path| std::fs::read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        let library = |member: &str| {
+            let names = [member.to_owned(), member.to_lowercase()]
+                .map(|name| EXTENSIONS.map(|extension| format!("{name}{extension}")));
+            let mut dirs = path.parent().into_iter().chain(include.iter().map(PathBuf::as_path));
+            dirs.find_map(|dir| names.as_flattened().iter().find_map(|name| read(&dir.join(name)).ok()))
+        };
+        let text = read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
+        Self::parse(&path.display().to_string(), &text, &library).map_err(|error| error.to_string())
+    }
+
+    /// The length of the longest record in bytes.
+    pub fn record_length(&self) -> usize {
+        self.root.size
+    }
+
+    /// All entries in order, followed by those of level 66.
+    pub fn rows(&self) -> Vec<LayoutRow> {
+        let mut rows = Vec::new();
+        self.root.children().for_each(|item| add_rows(item, 0, &mut rows));
+        rows.extend(self.renames.clone());
+        rows
+    }
+}

@@ -1,0 +1,27 @@
+//! Reads and writes mainframe datasets that COBOL copybooks describe.
+//!
+//! A [`Layout`] is a parsed copybook with offsets, by the rules of IBM's *Enterprise COBOL for z/OS Language Reference*.
+//! A [`Codec`] converts one record to a JSON object and back, and [`decode`] and [`encode`] stream whole files.
+
+mod code_page;
+mod codec;
+mod decoder;
+mod edited;
+mod encoder;
+mod field;
+mod float;
+mod framing;
+mod layout;
+mod number;
+mod parser;
+mod picture;
+mod selection;
+mod source;
+mod stream;
+
+pub use code_page::{CCSIDS, CodePage};
+pub use codec::{Codec, CodecOptions, FieldError};
+pub use framing::{Framing, RecordFormat};
+pub use layout::{Layout, LayoutRow};
+pub use source::CopybookError;
+pub use stream::{DecodeObserver, OutputFormat, Reject, StreamError, Totals, decode, encode};

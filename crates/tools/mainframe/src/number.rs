@@ -1,0 +1,197 @@
+//! Zoned, packed and binary numbers as unscaled integers, and their decimal text.
+
+use crate::edited::EditedPicture;
+
+const PLUS: u8 = 0x4E;
+const MINUS: u8 = 0x60;
+
+/// How a number is stored.
+#[derive(Debug, Clone)]
+pub(crate) enum Representation {
+    Zoned {
+        is_leading: bool,
+        is_separate: bool,
+    },
+    Packed,
+    /// `COMP-5` is not limited by its number of digits.
+    Binary {
+        is_full_range: bool,
+    },
+    Edited(EditedPicture),
+}
+
+/// The value is the unscaled integer times 10 to the power of `-scale`.
+#[derive(Debug, Clone)]
+pub(crate) struct Number {
+    /// At most 31.
+    pub(crate) digits: u32,
+    pub(crate) scale: i32,
+    pub(crate) is_signed: bool,
+    pub(crate) representation: Representation,
+}
+
+fn digit(nibble: u8) -> Result<i128, &'static str> {
+    if nibble <= 9 { Ok(nibble.into()) } else { Err("a digit is invalid") }
+}
+
+impl Number {
+    pub(crate) fn size(&self) -> usize {
+        let digits = self.digits as usize;
+        match &self.representation {
+            Representation::Zoned { is_separate, .. } => digits + usize::from(*is_separate),
+            Representation::Packed => digits / 2 + 1,
+            Representation::Binary { .. } => [2, 4, 8][usize::from(digits > 4) + usize::from(digits > 9)],
+            Representation::Edited(picture) => picture.size(),
+        }
+    }
+
+    /// The sign nibble that the compiler writes.
+    fn preferred_sign(&self, value: i128) -> u8 {
+        if value < 0 {
+            0xD
+        } else if self.is_signed {
+            0xC
+        } else {
+            0xF
+        }
+    }
+
+    /// Applies a sign nibble. Also returns whether it is the preferred one.
+    fn signed(&self, magnitude: i128, sign: u8) -> Result<(i128, bool), &'static str> {
+        let value = match sign {
+            0xA | 0xC | 0xE | 0xF => magnitude,
+            0xB | 0xD if self.is_signed => -magnitude,
+            0xB | 0xD => return Err("an unsigned number is negative"),
+            _ => return Err("the sign is invalid"),
+        };
+        Ok((value, sign == self.preferred_sign(value)))
+    }
+
+    pub(crate) fn fits(&self, value: i128) -> bool {
+        let bits = 8 * self.size() - usize::from(self.is_signed);
+        (self.is_signed || value >= 0)
+            && match self.representation {
+                Representation::Binary { is_full_range: true } => (-(1 << bits)..1 << bits).contains(&value),
+                _ => value.unsigned_abs() < 10_u128.pow(self.digits),
+            }
+    }
+
+    /// The value of `size()` bytes that are not edited, and whether [`Self::write`] reproduces them.
+    pub(crate) fn read(&self, bytes: &[u8]) -> Result<(i128, bool), &'static str> {
+        let last = bytes.len() - 1;
+        if let Representation::Zoned { is_leading, is_separate } = self.representation {
+            let (sign_index, mut magnitude) = (if is_leading { 0 } else { last }, 0);
+            for (index, byte) in
+                bytes.iter().enumerate().filter(|(index, _)| !is_separate || *index != sign_index)
+            {
+                magnitude =
+                    magnitude * 10 + digit(if index == sign_index { byte & 0xF } else { byte ^ 0xF0 })?;
+            }
+            return match (is_separate, bytes[sign_index]) {
+                (false, byte) => self.signed(magnitude, byte >> 4),
+                (true, PLUS) => self.signed(magnitude, 0xC),
+                (true, MINUS) => self.signed(magnitude, 0xD),
+                _ => Err("the sign is invalid"),
+            };
+        }
+        let (value, is_preferred) = if matches!(self.representation, Representation::Packed) {
+            let pair = |sum: i128, byte: &u8| Ok(sum * 100 + digit(byte >> 4)? * 10 + digit(byte & 0xF)?);
+            self.signed(
+                bytes[..last].iter().try_fold(0, pair)? * 10 + digit(bytes[last] >> 4)?,
+                bytes[last] & 0xF,
+            )?
+        } else {
+            let extension = -i128::from(self.is_signed && bytes[0] >= 0x80);
+            (bytes.iter().fold(extension, |sum, byte| sum << 8 | i128::from(*byte)), true)
+        };
+        if self.fits(value) {
+            Ok((value, is_preferred))
+        } else {
+            Err("the number has more digits than its picture")
+        }
+    }
+
+    /// Stores a value that fits, and is not edited.
+    pub(crate) fn write(&self, value: i128, bytes: &mut [u8]) {
+        let (last, sign) = (bytes.len() - 1, self.preferred_sign(value));
+        let text = value.unsigned_abs().to_string();
+        let mut digits = text.bytes().rev().map(|it| it - b'0');
+        let mut next = || digits.next().unwrap_or_default();
+        match self.representation {
+            Representation::Zoned { is_leading, is_separate } => {
+                let sign_index = if is_leading { 0 } else { last };
+                for (index, byte) in bytes.iter_mut().enumerate().rev() {
+                    *byte = match (index == sign_index, is_separate) {
+                        (true, true) => [PLUS, MINUS][usize::from(value < 0)],
+                        (true, false) => sign << 4 | next(),
+                        _ => 0xF0 | next(),
+                    };
+                }
+            }
+            Representation::Packed => {
+                for (index, byte) in bytes.iter_mut().enumerate().rev() {
+                    let low = if index == last { sign } else { next() };
+                    *byte = next() << 4 | low;
+                }
+            }
+            _ => bytes.copy_from_slice(&value.to_be_bytes()[15 - last..]),
+        }
+    }
+
+    /// Whether every JSON parser reads its values exactly as numbers. Others are written as strings.
+    pub(crate) fn is_small_integer(&self) -> bool {
+        self.scale == 0
+            && self.digits
+                <= if matches!(self.representation, Representation::Binary { is_full_range: true }) {
+                    9
+                } else {
+                    15
+                }
+    }
+
+    /// Appends the decimal text of an unscaled value, with all decimal places.
+    pub(crate) fn format(&self, value: i128, out: &mut Vec<u8>) {
+        out.extend((value < 0).then_some(b'-'));
+        let (start, decimals) = (out.len(), usize::try_from(self.scale).unwrap_or_default());
+        // Division of 128-bit integers is slow.
+        if let Ok(mut rest) = u64::try_from(value.unsigned_abs()) {
+            while rest > 0 {
+                out.push(b'0' + (rest % 10).to_le_bytes()[0]);
+                rest /= 10;
+            }
+        } else {
+            out.extend(value.unsigned_abs().to_string().bytes().rev());
+        }
+        out.resize(out.len().max(start + decimals + 1), b'0');
+        if decimals > 0 {
+            out.insert(start + decimals, b'.');
+        }
+        out[start..].reverse();
+        out.resize(
+            out.len() + usize::try_from(-self.scale).ok().filter(|_| value != 0).unwrap_or_default(),
+            b'0',
+        );
+    }
+
+    /// The unscaled value of a decimal text. Nothing is rounded or truncated.
+    pub(crate) fn parse(&self, text: &str) -> Result<i128, &'static str> {
+        let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+        let (whole, fraction) = unsigned.split_once('.').unwrap_or((unsigned, ""));
+        if whole.is_empty() || !whole.bytes().chain(fraction.bytes()).all(|it| it.is_ascii_digit()) {
+            return Err("it is not a decimal number");
+        }
+        let (fraction, mut digits) = (fraction.trim_end_matches('0'), whole.to_owned());
+        digits.push_str(fraction);
+        let shift =
+            i32::try_from(fraction.len()).map_or(i32::MIN, |length| self.scale.saturating_sub(length));
+        let (magnitude, power) = (digits.parse::<i128>().ok(), 10_i128.checked_pow(shift.unsigned_abs()));
+        let magnitude = match magnitude.zip(power) {
+            Some((magnitude, power)) if shift >= 0 => magnitude.checked_mul(power),
+            Some((magnitude, power)) if magnitude % power == 0 => Some(magnitude / power),
+            Some(_) => return Err("it is more precise than its picture"),
+            None => None,
+        };
+        let value = magnitude.map(|it| if text.starts_with('-') { -it } else { it });
+        value.filter(|it| self.fits(*it)).ok_or("it does not fit its picture")
+    }
+}

@@ -1,0 +1,183 @@
+//! Parses data description entries.
+
+use crate::picture::{Sign, Usage};
+use crate::source::{CopybookError, Token};
+
+/// The words, besides usages, that start a clause.
+const CLAUSES: [&str; 21] = [
+    "PIC",
+    "PICTURE",
+    "USAGE",
+    "REDEFINES",
+    "RENAMES",
+    "OCCURS",
+    "VALUE",
+    "VALUES",
+    "SIGN",
+    "LEADING",
+    "TRAILING",
+    "SYNC",
+    "SYNCHRONIZED",
+    "JUST",
+    "JUSTIFIED",
+    "BLANK",
+    "EXTERNAL",
+    "GLOBAL",
+    "VOLATILE",
+    "GROUP-USAGE",
+    "IS",
+];
+pub(crate) const FILLER: &str = "FILLER";
+
+/// An `OCCURS` clause.
+#[derive(Debug, Clone)]
+pub(crate) struct Occurs {
+    pub(crate) min: usize,
+    pub(crate) max: usize,
+    /// The counter's name, followed by its qualifiers; empty for a fixed table.
+    pub(crate) depending_on: Vec<String>,
+}
+
+/// One entry, as written.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Entry {
+    pub(crate) start: Token,
+    pub(crate) level: u8,
+    pub(crate) name: String,
+    pub(crate) picture: String,
+    pub(crate) usage: Option<Usage>,
+    pub(crate) sign: Option<Sign>,
+    pub(crate) redefines: Option<String>,
+    pub(crate) occurs: Option<Occurs>,
+    /// The inclusive ranges of `VALUE` or `RENAMES`, as written.
+    pub(crate) ranges: Vec<(String, String)>,
+    pub(crate) is_synchronized: bool,
+    pub(crate) is_justified: bool,
+    pub(crate) is_blank_when_zero: bool,
+}
+
+struct Words<'a>(&'a [Token]);
+
+impl<'a> Words<'a> {
+    fn next(&mut self) -> Result<&'a str, String> {
+        self.0
+            .split_off_first()
+            .map(|token| token.text.as_str())
+            .ok_or_else(|| "a clause is incomplete".to_owned())
+    }
+
+    /// Skips one of these words, if it is next.
+    fn accept(&mut self, words: &[&str]) -> bool {
+        self.0.first().is_some_and(|it| words.contains(&it.text.as_str())) && self.next().is_ok()
+    }
+
+    fn has_operand(&self) -> bool {
+        self.0
+            .first()
+            .is_some_and(|it| !CLAUSES.contains(&it.text.as_str()) && Usage::named(&it.text).is_none())
+    }
+
+    fn count(&mut self) -> Result<usize, String> {
+        self.next().and_then(|word| word.parse().map_err(|_| format!("{word} is not a count")))
+    }
+
+    fn qualified_name(&mut self) -> Result<Vec<String>, String> {
+        let mut names = vec![self.next()?.to_owned()];
+        while self.accept(&["OF", "IN"]) {
+            names.push(self.next()?.to_owned());
+        }
+        Ok(names)
+    }
+
+    fn occurs(&mut self) -> Result<Occurs, String> {
+        let first = self.count()?;
+        let last = self.accept(&["TO"]).then(|| self.count()).transpose()?;
+        let mut occurs =
+            Occurs { min: last.map_or(0, |_| first), max: last.unwrap_or(first), depending_on: Vec::new() };
+        // What remains are keys and indexes, which take no storage. A level number shows that a period is missing.
+        while self.has_operand() || self.accept(&["IS"]) {
+            match self.next()? {
+                "DEPENDING" => {
+                    self.accept(&["ON"]);
+                    occurs.depending_on = self.qualified_name()?;
+                }
+                word if word.parse::<u8>().is_ok() => {
+                    return Err(format!("a period is missing before {word}"));
+                }
+                _ => {}
+            }
+        }
+        let is_valid =
+            occurs.min <= occurs.max && occurs.max > 0 && (last.is_none() || !occurs.depending_on.is_empty());
+        if is_valid {
+            Ok(occurs)
+        } else {
+            Err("OCCURS needs a positive count, or a range with DEPENDING ON".to_owned())
+        }
+    }
+
+    fn range(&mut self) -> Result<(String, String), String> {
+        self.accept(&["IS", "ARE"]);
+        self.accept(&["ALL"]);
+        let first = self.qualified_name()?.swap_remove(0);
+        let last = if self.accept(&["THRU", "THROUGH"]) {
+            self.qualified_name()?.swap_remove(0)
+        } else {
+            first.clone()
+        };
+        Ok((first, last))
+    }
+
+    fn clause(&mut self, entry: &mut Entry) -> Result<(), String> {
+        match self.next()? {
+            "PIC" | "PICTURE" if entry.picture.is_empty() => {
+                self.accept(&["IS"]);
+                self.next()?.clone_into(&mut entry.picture);
+            }
+            "REDEFINES" => entry.redefines = Some(self.next()?.to_owned()),
+            "OCCURS" => entry.occurs = Some(self.occurs()?),
+            "VALUE" | "VALUES" | "RENAMES" => {
+                entry.ranges.push(self.range()?);
+                while entry.level == 88 && self.has_operand() && !self.accept(&["WHEN", "FALSE"]) {
+                    entry.ranges.push(self.range()?);
+                }
+                self.0 = if entry.level == 88 { &[] } else { self.0 };
+            }
+            word @ ("LEADING" | "TRAILING") => {
+                entry.sign =
+                    Some(Sign { is_leading: word == "LEADING", is_separate: self.accept(&["SEPARATE"]) })
+            }
+            "SYNC" | "SYNCHRONIZED" => entry.is_synchronized = true,
+            "JUST" | "JUSTIFIED" => entry.is_justified = true,
+            "BLANK" => entry.is_blank_when_zero = true,
+            "USAGE" | "GROUP-USAGE" | "SIGN" | "IS" | "CHARACTER" | "LEFT" | "RIGHT" | "WHEN" | "ZERO"
+            | "ZEROS" | "ZEROES" | "EXTERNAL" | "GLOBAL" | "VOLATILE" => {}
+            word => {
+                entry.usage = Some(
+                    Usage::named(word)
+                        .ok_or_else(|| format!("{word} is not a supported clause; is a period missing?"))?,
+                )
+            }
+        }
+        Ok(())
+    }
+
+    fn entry(&mut self, start: &Token) -> Result<Entry, String> {
+        let level = self.next()?.parse().ok().filter(|level| matches!(level, 1..=49 | 66 | 77 | 88));
+        let level = level.ok_or_else(|| format!("expected a level number, not {}", start.text))?;
+        let name = if self.has_operand() { self.next()? } else { FILLER };
+        if !name.chars().all(|it| it.is_alphanumeric() || "-_:#@$".contains(it)) || name.starts_with('_') {
+            return Err(format!("{name} is not a data name"));
+        }
+        let mut entry = Entry { start: start.clone(), level, name: name.to_owned(), ..Entry::default() };
+        while !self.0.is_empty() {
+            self.clause(&mut entry).map_err(|cause| format!("{name}: {cause}"))?;
+        }
+        Ok(entry)
+    }
+}
+
+pub(crate) fn entries(tokens: &[Token]) -> Result<Vec<Entry>, CopybookError> {
+    let sentences = tokens.split(|token| token.text == ".").filter(|it| !it.is_empty());
+    sentences.map(|it| Words(it).entry(&it[0]).map_err(|cause| it[0].error(cause))).collect()
+}

@@ -1,0 +1,221 @@
+//! Converts whole files, in constant memory.
+
+use std::io::{self, BufRead, Read as _, Write};
+
+use data_encoding::HEXUPPER;
+use serde::Serialize;
+use serde_json::{Map, Value};
+
+use crate::codec::{BLOCK_KEY, Codec, FieldError};
+use crate::decoder::Decoder;
+use crate::encoder;
+use crate::framing::{Framing, RecordReader, RecordWriter};
+use crate::layout::Item;
+
+const FLUSH_BYTES: usize = 256 << 10;
+const LINE_BYTES_MAX: u64 = 32 << 20;
+
+/// The text format of decoded records.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum OutputFormat {
+    /// One object per line, from which [`encode`] restores the file.
+    JsonLines,
+    /// A header, and one column for each occurrence of each field.
+    Csv,
+}
+
+/// An error that ends a conversion.
+#[derive(Debug, thiserror::Error)]
+pub enum StreamError {
+    /// A file cannot be read or written, or its framing is invalid.
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    /// A line, counted from 1, cannot be encoded.
+    #[error("line {0}: {1}")]
+    Line(u64, String),
+    /// The fixed record length, and the layout's.
+    #[error("the record length {0} is less than the layout's {1}")]
+    RecordLength(usize, usize),
+}
+
+/// A record that cannot be decoded.
+#[derive(Debug, Clone, Serialize)]
+pub struct Reject {
+    /// Its number, counted from 1.
+    pub record: u64,
+    /// The first invalid field.
+    pub field: String,
+    /// The field's offset in the record.
+    pub offset: usize,
+    /// The field's offset in the file.
+    pub file_offset: u64,
+    /// The field in hexadecimal.
+    pub bytes: String,
+    /// The cause.
+    pub reason: String,
+    /// The whole record in hexadecimal.
+    pub record_bytes: String,
+}
+
+/// The records that were read are those that were written plus those that were rejected.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
+pub struct Totals {
+    /// Records that were written.
+    pub written: u64,
+    /// Records that were rejected.
+    pub rejected: u64,
+    /// Bytes that were read.
+    pub bytes: u64,
+}
+
+/// Receives the rejects and the progress of a conversion.
+pub trait DecodeObserver {
+    /// Stores a reject. An error ends the conversion.
+    fn reject(&mut self, reject: Reject) -> io::Result<()>;
+
+    /// Is called every few hundred kilobytes.
+    fn progress(&mut self, _totals: Totals) {}
+}
+
+impl DecodeObserver for Vec<Reject> {
+    fn reject(&mut self, reject: Reject) -> io::Result<()> {
+        self.push(reject);
+        Ok(())
+    }
+}
+
+fn check_length(codec: &Codec, framing: Framing) -> Result<(), StreamError> {
+    let short = framing.fixed_length().filter(|length| *length < codec.record_length());
+    short.map_or(Ok(()), |length| Err(StreamError::RecordLength(length, codec.record_length())))
+}
+
+/// Appends the heading and the JSON pointer of each column below a group.
+fn add_columns(
+    codec: &Codec,
+    group: &Item,
+    (heading, pointer): (&str, &str),
+    columns: &mut Vec<(String, String)>,
+) {
+    for item in group.areas.iter().flat_map(|area| codec.possible(area)).filter(|it| !it.is_filler()) {
+        let (heading, pointer) = (format!("{heading}{}", item.name()), format!("{pointer}/{}", item.name()));
+        let occurrences = match &item.entry.occurs {
+            Some(occurs) => (0..occurs.max)
+                .map(|index| (format!("{heading}({})", index + 1), format!("{pointer}/{index}")))
+                .collect(),
+            None => vec![(heading, pointer)],
+        };
+        for (heading, pointer) in occurrences {
+            if item.field.is_some() {
+                columns.push((heading, pointer))
+            } else {
+                add_columns(codec, item, (&format!("{heading}."), &pointer), columns)
+            }
+        }
+    }
+}
+
+fn append_row(cells: impl Iterator<Item = String>, out: &mut Vec<u8>) -> io::Result<()> {
+    let mut writer = csv::Writer::from_writer(out);
+    writer.write_record(cells)?;
+    writer.flush()
+}
+
+/// Decodes a file. An invalid record goes to the observer. Invalid framing ends the conversion, after the preceding records.
+pub fn decode(
+    (codec, framing): (&Codec, Framing),
+    input: impl BufRead,
+    (format, mut output): (OutputFormat, impl Write),
+    observer: &mut dyn DecodeObserver,
+) -> Result<Totals, StreamError> {
+    check_length(codec, framing)?;
+    let (mut reader, mut decoder) =
+        (RecordReader::new(input, framing, codec.record_length()), Decoder::new(codec));
+    let (mut record, mut out, mut columns, mut totals) =
+        (Vec::new(), Vec::new(), Vec::new(), Totals::default());
+    if format == OutputFormat::Csv {
+        add_columns(codec, &codec.root, ("", ""), &mut columns);
+        append_row(columns.iter().map(|(heading, _)| heading.clone()), &mut out)?;
+    }
+    let ending = loop {
+        match reader.next(&mut record) {
+            Ok(true) => totals.bytes = reader.position,
+            other => break other,
+        }
+        let start = out.len();
+        if let Err(FieldError { field, range, reason }) =
+            decoder.decode(&record, framing.fixed_length().is_none(), &mut out)
+        {
+            out.truncate(start);
+            totals.rejected += 1;
+            observer.reject(Reject {
+                record: totals.written + totals.rejected,
+                field,
+                offset: range.start,
+                file_offset: reader.position - record.len() as u64 + range.start as u64,
+                bytes: HEXUPPER
+                    .encode(record.get(range.start..range.end.min(record.len())).unwrap_or_default()),
+                reason,
+                record_bytes: HEXUPPER.encode(&record),
+            })?;
+            observer.progress(totals);
+            continue;
+        }
+        totals.written += 1;
+        if format == OutputFormat::Csv {
+            let object: Value = serde_json::from_slice(&out.split_off(start)).map_err(io::Error::other)?;
+            let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
+            append_row(
+                columns.iter().map(|(_, pointer)| object.pointer(pointer).map(text).unwrap_or_default()),
+                &mut out,
+            )?;
+        } else {
+            if reader.starts_block {
+                out.pop();
+                out.extend((out.len() > start + 1).then_some(b','));
+                write!(out, "\"{BLOCK_KEY}\":true}}")?;
+            }
+            out.push(b'\n');
+        }
+        if out.len() >= FLUSH_BYTES {
+            output.write_all(&out)?;
+            out.clear();
+            observer.progress(totals);
+        }
+    };
+    output.write_all(&out)?;
+    output.flush()?;
+    Ok(ending.map(|_| totals)?)
+}
+
+/// Encodes JSON lines. The first invalid line ends the conversion, because a partial file must not reach a mainframe.
+pub fn encode(
+    (codec, framing): (&Codec, Framing),
+    mut input: impl BufRead,
+    output: impl Write,
+    progress: &dyn Fn(Totals),
+) -> Result<Totals, StreamError> {
+    check_length(codec, framing)?;
+    let (mut writer, mut line, mut totals) =
+        (RecordWriter::new(output, framing), Vec::new(), Totals::default());
+    for number in 1.. {
+        line.clear();
+        if input.by_ref().take(LINE_BYTES_MAX).read_until(b'\n', &mut line)? == 0 {
+            break;
+        }
+        totals.bytes += line.len() as u64;
+        if !line.trim_ascii().is_empty() {
+            let object: Map<String, Value> = serde_json::from_slice(&line)
+                .map_err(|error| StreamError::Line(number, format!("invalid JSON: {error}")))?;
+            let starts_block = object.contains_key(BLOCK_KEY);
+            let record = encoder::encode(codec, object, framing.fixed_length())
+                .map_err(|error| StreamError::Line(number, error.to_string()))?;
+            writer.write(&record, starts_block)?;
+            totals.written += 1;
+        }
+        if number % 1_000 == 0 {
+            progress(totals);
+        }
+    }
+    writer.finish()?;
+    Ok(totals)
+}
