@@ -4,6 +4,8 @@ import json
 import os
 import signal
 import unittest
+import urllib.error
+import urllib.request
 from pathlib import Path
 
 import cluster
@@ -27,6 +29,8 @@ class Pipelines(unittest.TestCase):
             ({"run": failing, "junit": "r.xml"}, "failed"),
             ({"run": "true", "junit": "r.xml"}, "r.xml"),
             ({"run": "echo 'ALTER TABEL a' > migrations/1_a.sql"}, "invalid SQL"),
+            ({"run": "mkfifo r.xml", "junit": "r.xml"}, "not a regular file"),
+            ({"run": "ln -sf /etc/passwd version"}, "outside the project"),
             ({"runs": "true"}, "unknown field"),
         ]:
             (project.directory / "migrations/.keep").touch()
@@ -36,6 +40,24 @@ class Pipelines(unittest.TestCase):
             self.assertNotIn("s3cret-value", output)
             self.assertNotIn(str(DATA / "secret"), output)
         self.assertEqual(json.loads(dujiang("release", "list", "broken", "-o", "json")), [])
+
+    def test_tenant_rule_cannot_exhaust_the_control_server(self):
+        Project("tenant")
+        standard = {**cluster.get("standard", "app-owner")["spec"], "enforcement": "audit"}
+        cluster.apply("TenantStandard", "suite-owner", **standard)
+        nested = 'f(x) := concat("", [x, x, x, x, x, x, x, x])\nviolations contains {"message": ' + 12 * "f(" + '"a"' + 12 * ")" + "}"
+        with self.assertRaisesRegex(AssertionError, "exceeds its limit|time limit"):
+            cluster.apply("TenantStandard", "suite-large", **{**standard, "rule": f"package standard\n{nested}"})
+
+    def test_team_cannot_delete_a_production_pipeline(self):
+        cluster.apply("Pipeline", "core", stages=[{"name": "production", "application": "bank"}])
+        dujiang("user", "create", "team", "--service", "--role", "application-team")
+        token = json.loads(dujiang("user", "token", "create", "team", "-o", "json"))["token"]
+        request = urllib.request.Request(f"http://{cluster.PREFIX}.1.1:7080/v1/pipelines/core", None, {"Authorization": f"Bearer {token}"}, method="DELETE")
+        with self.assertRaises(urllib.error.HTTPError) as denied:
+            urllib.request.urlopen(request)
+        self.assertIn("approval", denied.exception.read().decode())
+        cluster.get("pipeline", "core")
 
     def test_tampered_release_does_not_run(self):
         project = Project("tampered")

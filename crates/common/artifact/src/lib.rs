@@ -12,5 +12,5 @@ pub mod registry;
 pub use digest::sha256_of_file;
 pub use junit::summarize_tests;
 pub use layout::{Layout, SignedImage};
-pub use metadata::{BuildOutputs, Metadata};
+pub use metadata::{BuildOutputs, Metadata, read_text};
 pub use package::{PACKAGE_BYTES_MAX, pack, read_metadata, unpack};

@@ -1,8 +1,8 @@
 //! The files that describe a release: its project, provenance, migrations, OpenAPI document, SBOM and test reports.
 
 use std::collections::BTreeMap;
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::{fs, io};
 
 use dujiang_api::migration::Migration;
 use dujiang_release::project::{PROJECT_FILE, Project};
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::digest::{file_error, sha256_of_file};
 use crate::junit::summarize_tests;
-use crate::package::list_files;
+use crate::package::{METADATA_BYTES_MAX, check_inside, list_files};
 
 const PROVENANCE_FILE: &str = "provenance.json";
 const SBOM_FILE: &str = "sbom.cdx.json";
@@ -20,6 +20,15 @@ const OPENAPI_FILES: [&str; 3] = ["openapi.json", "openapi.yaml", "openapi.yml"]
 const INLINE_FILES: &str = "files.json";
 const MIGRATIONS: &str = "migrations/";
 const TESTS: &str = "tests/";
+
+/// Reads a file that a build has left. Opening a FIFO would block forever.
+pub fn read_text(path: &Path) -> io::Result<String> {
+    let metadata = fs::metadata(path)?;
+    if !metadata.is_file() || metadata.len() > METADATA_BYTES_MAX {
+        return Err(io::Error::other("it is not a regular file of at most 32 MiB"));
+    }
+    fs::read_to_string(path)
+}
 
 /// What a build has produced besides the project's files.
 #[derive(Debug, Clone)]
@@ -39,7 +48,7 @@ pub struct Metadata(pub BTreeMap<String, String>);
 impl Metadata {
     /// Gathers the metadata of the project in `dir`. Without an SBOM, it generates one of the packaged files.
     pub fn collect(dir: &Path, project: &Project, outputs: &BuildOutputs) -> Result<Self, String> {
-        let read = |path: &Path| fs::read_to_string(path).map_err(file_error("read", path));
+        let read = |path: &Path| read_text(path).map_err(file_error("read", path));
         let mut names = vec![PROJECT_FILE.to_owned()];
         names.extend(OPENAPI_FILES.iter().filter(|name| dir.join(name).exists()).map(ToString::to_string));
         let migrations = fs::read_dir(dir.join(MIGRATIONS))
@@ -49,11 +58,12 @@ impl Metadata {
             .map(|entry| PathBuf::from(entry.file_name()));
         names.extend(
             migrations
-                .filter(|name| name.extension().is_some_and(|it| it == "sql"))
+                .filter(|name| name.extension().is_some_and(|it| it.eq_ignore_ascii_case("sql")))
                 .map(|name| format!("{MIGRATIONS}{}", name.display())),
         );
         let mut files = BTreeMap::from([(PROVENANCE_FILE.to_owned(), json!(outputs.provenance).to_string())]);
         for name in names {
+            check_inside(dir, &name)?;
             files.insert(name.clone(), read(&dir.join(name))?);
         }
         for (index, path) in outputs.junit.iter().enumerate() {

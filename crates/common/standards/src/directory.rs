@@ -28,6 +28,9 @@ fn read_files(root: &Path, is_selected: impl Fn(&str) -> bool) -> Result<Files, 
             if entry.file_type().is_ok_and(|kind| kind.is_dir()) {
                 pending.extend((!name.starts_with('.') && !SKIPPED.contains(&name.as_str())).then_some(path));
             } else if is_selected(&relative) {
+                if !path.is_file() {
+                    return Err(format!("{} is not a regular file", path.display()));
+                }
                 let mut text = String::new();
                 match File::open(&path)
                     .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_string(&mut text))

@@ -48,7 +48,7 @@ impl FileKind {
         let (name, dir) = (parts.next()?, parts.next());
         match name.rsplit_once('.')? {
             _ if name == PROJECT_FILE => Some(Self::Project),
-            (_, "sql") if dir == Some("migrations") => Some(Self::Migration),
+            (_, "sql" | "SQL") if dir == Some("migrations") => Some(Self::Migration),
             ("openapi", "json" | "yaml" | "yml") => Some(Self::OpenApi),
             _ if name.ends_with(".cdx.json") => Some(Self::Sbom),
             (_, "yaml" | "yml") => Some(Self::Yaml),

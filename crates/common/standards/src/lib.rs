@@ -11,6 +11,7 @@ mod openapi;
 mod references;
 mod rule;
 mod rulebook;
+mod sandbox;
 mod sarif;
 pub mod scorecard;
 mod sql;
@@ -24,5 +25,6 @@ pub use kinds::{
     register,
 };
 pub use rulebook::{Finding, Report, Rulebook};
+pub use sandbox::serve_sandbox;
 pub use sarif::sarif;
 pub use subject::{RESOURCE_KINDS, Subject};

@@ -8,7 +8,7 @@ use std::time::Duration;
 use dujiang_service::lock;
 use regorus::Engine;
 use regorus::utils::limits::ExecutionTimerConfig;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
 use crate::references::{FieldPath, exists, required_fields};
@@ -21,7 +21,7 @@ const CACHED_MAX: usize = 1_024;
 static CACHE: Mutex<BTreeMap<String, Arc<Rule>>> = Mutex::new(BTreeMap::new());
 
 /// An element of a rule's `violations`.
-#[derive(Debug, Default, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Violation {
     pub(crate) message: String,

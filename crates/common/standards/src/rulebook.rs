@@ -13,6 +13,7 @@ use utoipa::ToSchema;
 
 use crate::kinds::{Category, Enforcement, Level, LocalizedText, StandardSpec, WaiverSpec};
 use crate::rule::{Rule, Violation};
+use crate::sandbox;
 use crate::subject::Subject;
 
 /// The `standard` of a finding about the input itself.
@@ -161,15 +162,18 @@ impl Rulebook {
         let is_owner = |name: &str| {
             tenancy::parent(name).is_some_and(|scope| tenancy::is_within(&subject.owner_scope, scope))
         };
-        let own =
-            self.tenant_standards.iter().filter(|(name, _)| is_owner(name)).map(|it| (it, TENANT_TIME_MAX));
-        let all = self.standards.iter().map(|it| (it, GROUP_TIME_MAX)).chain(own);
+        let own = self.tenant_standards.iter().filter(|(name, _)| is_owner(name)).map(|it| (it, true));
+        let all = self.standards.iter().map(|it| (it, false)).chain(own);
         let (converted, locate) =
             (serde_json::from_value(input.clone()).unwrap_or(regorus::Value::Undefined), subject.locator());
-        for ((id, spec), limit) in all.filter(|((_, it), _)| {
+        for ((id, spec), is_tenants) in all.filter(|((_, it), _)| {
             it.scope == subject.kind && (it.zones.is_empty() || it.zones.contains(&subject.zone))
         }) {
-            let result = Rule::compile(&spec.rule).and_then(|rule| rule.evaluate(&input, &converted, limit));
+            let result = if is_tenants {
+                sandbox::evaluate(&spec.rule, &input, TENANT_TIME_MAX)
+            } else {
+                Rule::compile(&spec.rule).and_then(|rule| rule.evaluate(&input, &converted, GROUP_TIME_MAX))
+            };
             let covers = |it: &WaiverSpec| {
                 it.standard == *id && now < it.expires_at && it.subjects.contains(&subject.name)
             };

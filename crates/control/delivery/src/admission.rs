@@ -30,16 +30,20 @@ impl AdmissionStep for DeliveryAdmission {
                 check_program(app, typed(old).as_ref(), &new, request.caller.has_certificate()).await?;
             }
             PipelineSpec::KIND => {
-                let (old, Some(mut new)) = (typed::<PipelineSpec>(old), typed::<PipelineSpec>(new)) else {
-                    return Ok(());
-                };
-                let is_changed = old.as_ref().is_none_or(|old| old.spec != new.spec);
-                let mut reaches_production = check_stages(app, &new).await?;
+                let (old, new) = (typed::<PipelineSpec>(old), typed::<PipelineSpec>(new));
+                let mut reaches_production = false;
                 for stage in old.iter().flat_map(|old| &old.spec.stages) {
                     reaches_production |= is_production(app, stage.environment.as_deref()).await?;
                 }
                 let works_alone = request.caller.is_administrator()
                     && !approval_required(app, &request.caller.name).await?;
+                let Some(mut new) = new else {
+                    // Without its pipeline, a production application cannot be rolled back.
+                    request.needs_approval = (reaches_production && !works_alone).then_some(true);
+                    return Ok(());
+                };
+                let is_changed = old.is_none_or(|old| old.spec != new.spec);
+                reaches_production |= check_stages(app, &new).await?;
                 new.status.privileged =
                     request.caller.has_certificate() || new.status.privileged && !is_changed;
                 (request.new, request.needs_approval) =

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use dujiang_artifact::{BuildOutputs, Metadata, pack, summarize_tests};
+use dujiang_artifact::{BuildOutputs, Metadata, pack, read_text, summarize_tests};
 use dujiang_release::build::{BuildProgress, BuildRequest, BuildStepStatus};
 use dujiang_release::project::{BuildStep, PROJECT_FILE, Project};
 use dujiang_release::release::TestSummary;
@@ -157,7 +157,7 @@ impl Run<'_> {
         let (source, BuildRequest { repository, commit, .. }) = (self.work.join("source"), self.request);
         git::check_out(|program| command(program, &self.work, &source), repository, commit, &self.log)?;
         self.log.line(&format!("commit {commit}"));
-        let text = fs::read_to_string(self.project_dir.join(PROJECT_FILE))
+        let text = read_text(&self.project_dir.join(PROJECT_FILE))
             .map_err(|error| format!("cannot read {PROJECT_FILE}: {error}"))?;
         let project = Project::parse(&text).map_err(|(_, cause)| format!("{PROJECT_FILE}: {cause}"))?;
         let junit = project
@@ -205,7 +205,7 @@ impl Run<'_> {
         drop(throwaway);
         let Some((name, path)) = report else { return outcome };
         let mut tests = TestSummary::default();
-        let parsed = fs::read_to_string(path)
+        let parsed = read_text(&path)
             .map_err(|error| error.to_string())
             .and_then(|xml| summarize_tests(&xml, &mut tests));
         if let Some(status) = self.progress.steps.last_mut().filter(|_| parsed.is_ok()) {
@@ -224,7 +224,7 @@ impl Run<'_> {
 
     fn check_standards(&self, project: &Project, outputs: &mut BuildOutputs) -> Result<Metadata, String> {
         if let Some((image, name)) = project.image.as_ref().zip(project.pipeline.image_digest.as_ref()) {
-            let digest = fs::read_to_string(self.project_dir.join(name))
+            let digest = read_text(&self.project_dir.join(name))
                 .map_err(|error| format!("cannot read {name}: {error}"))?;
             outputs.provenance.image = Some(format!("{image}@{}", digest.trim()));
         }

@@ -183,7 +183,7 @@ pub fn command() -> clap::Command {
 /// Parses the arguments, runs the command and prints any failure.
 pub fn main() -> ExitCode {
     let args: Vec<OsString> = std::env::args_os().collect();
-    if let Some(exit_code) = commands::guard::run(&args) {
+    if let Some(exit_code) = commands::guard::run(&args).or_else(|| dujiang_standards::serve_sandbox(&args)) {
         return exit_code;
     }
     let cli = Cli::from_arg_matches(&command().get_matches_from(args)).unwrap_or_else(|error| error.exit());

@@ -19,6 +19,8 @@ pub struct CodePage {
     single: [Option<char>; 256],
     /// By big-endian code; empty for a single-byte code page.
     double: Vec<Option<char>>,
+    /// Whether each of those is the code to which its character is encoded.
+    is_unique: Vec<bool>,
     /// A code above 255 has two bytes.
     codes: HashMap<char, u16>,
     /// The ASCII characters that JSON does not escape; 0 for all other bytes.
@@ -82,7 +84,12 @@ impl CodePage {
             });
             character.and_then(|it| u8::try_from(it).ok()).unwrap_or_default()
         });
-        Ok(Self { ccsid, single, double, codes, plain })
+        let is_unique = double
+            .iter()
+            .zip(0..=u16::MAX)
+            .map(|(it, code)| it.is_some_and(|it| codes[&it] == code))
+            .collect();
+        Ok(Self { ccsid, single, double, is_unique, codes, plain })
     }
 
     /// For CCSID 1388, states the edition of the table. IBM has moved 25 characters out of the private use area.
@@ -93,6 +100,24 @@ impl CodePage {
         } else {
             "the updated table, in which CE57 is U+20087"
         })
+    }
+
+    /// Appends ASCII and double-byte characters, if [`Self::encode`] would produce exactly these bytes.
+    pub(crate) fn append_plain_mixed(&self, mut bytes: &[u8], out: &mut Vec<u8>) -> Option<()> {
+        while let Some(byte) = bytes.split_off_first() {
+            if *byte != SHIFT_OUT {
+                out.push(Some(self.plain[usize::from(*byte)]).filter(|it| *it != 0)?);
+                continue;
+            }
+            while bytes.first() != Some(&SHIFT_IN) || out.last().is_some_and(u8::is_ascii) {
+                let code = u16::from_be_bytes(bytes.split_off(..2)?.try_into().ok()?);
+                let character =
+                    self.double.get(usize::from(code))?.filter(|_| self.is_unique[usize::from(code)])?;
+                out.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
+            }
+            bytes = bytes.get(1..).filter(|rest| rest.first() != Some(&SHIFT_OUT))?;
+        }
+        Some(())
     }
 
     /// Decodes one field. A graphic field consists of double-byte characters without shifts; any other starts unshifted.

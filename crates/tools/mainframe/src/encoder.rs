@@ -23,27 +23,33 @@ pub(crate) fn encode(
     fixed_length: Option<usize>,
 ) -> Result<Vec<u8>, FieldError> {
     let [bytes, length, _] = [BYTES_KEY, LENGTH_KEY, BLOCK_KEY].map(|key| object.remove(key));
-    let record = vec![SPACE; fixed_length.unwrap_or(codec.record_length())];
-    let mut encoder = Encoder { codec, record, numbers: vec![-1; codec.last_id + 1], choices: Vec::new() };
-    let implied = encoder.occurrence(&codec.root, &Value::Object(object), 0)?;
-    let Encoder { mut record, choices, .. } = encoder;
+    let build = |object: &Value| {
+        let record = vec![SPACE; fixed_length.unwrap_or(codec.record_length())];
+        let mut encoder =
+            Encoder { codec, record, numbers: vec![-1; codec.last_id + 1], choices: Vec::new() };
+        encoder.occurrence(&codec.root, object, 0).map(|implied| (encoder, implied))
+    };
+    let (Encoder { mut record, choices, .. }, implied) = build(&Value::Object(object))?;
+    let original = (bytes.is_some() || length.is_some()).then(|| record.clone());
+    let stated = length.and_then(|it| usize::try_from(it.as_u64()?).ok()).filter(|it| *it <= implied);
+    record.truncate(fixed_length.or(stated).unwrap_or(implied));
+    let is_restored = bytes.is_none_or(|bytes| restore(&mut record, &bytes).is_some());
     for (area, offset, id) in choices {
         let selected = codec.select(area, &record, offset)?;
         if selected.id != id {
             return Err(FieldError::new(selected, offset, "the record must have this item; see --select"));
         }
     }
-    let stated =
-        length.as_ref().and_then(|it| usize::try_from(it.as_u64()?).ok()).filter(|it| *it <= implied);
-    record.truncate(fixed_length.or(stated).unwrap_or(implied));
-    if bytes.is_none() && length.is_none() {
-        return Ok(record);
-    }
     // Restored bytes must not override a value that was edited since.
-    let (mut decoder, mut before, mut after) = (Decoder::new(codec), Vec::new(), Vec::new());
-    decoder.values(&record, &mut before)?;
-    let restored = bytes.is_none_or(|bytes| restore(&mut record, &bytes).is_some());
-    if restored && decoder.values(&record, &mut after).is_ok() && before == after {
+    let has_same_values = |original: Vec<u8>| {
+        let mut text = Vec::new();
+        let values = Decoder::new(codec)
+            .values(&record, &mut text)
+            .ok()
+            .and_then(|_| serde_json::from_slice(&text).ok());
+        values.and_then(|values| build(&values).ok()).is_some_and(|(again, _)| again.record == original)
+    };
+    if is_restored && original.is_none_or(has_same_values) {
         return Ok(record);
     }
     Err(FieldError::of_record(

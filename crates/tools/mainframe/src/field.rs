@@ -36,7 +36,7 @@ fn append(value: &Value, out: &mut Vec<u8>) {
     out.extend_from_slice(value.to_string().as_bytes());
 }
 
-/// Appends unescaped ASCII text, which nearly all fields hold. Returns false if there is another character.
+/// Appends text that needs no escapes and has one encoding, which nearly all fields hold. Returns false for any other.
 fn append_plain(mut bytes: &[u8], code_page: &CodePage, out: &mut Vec<u8>) -> bool {
     while let Some(rest) = bytes.strip_suffix(&[SPACE; 8]) {
         bytes = rest;
@@ -48,7 +48,12 @@ fn append_plain(mut bytes: &[u8], code_page: &CodePage, out: &mut Vec<u8>) -> bo
     out.push(b'"');
     out.extend(bytes.iter().map(|byte| code_page.plain[usize::from(*byte)]));
     out.push(b'"');
-    let is_plain = out[start..].iter().fold(true, |is_plain, byte| is_plain & (*byte != 0));
+    if !out[start..].contains(&0) {
+        return true;
+    }
+    out.truncate(start + 1);
+    let is_plain = code_page.append_plain_mixed(bytes, out).is_some();
+    out.push(b'"');
     out.truncate(if is_plain { out.len() } else { start });
     is_plain
 }
@@ -165,7 +170,7 @@ impl FieldType {
                 };
                 match &number.representation {
                     Representation::Edited(picture) => {
-                        bytes.copy_from_slice(&code_page.encode(&picture.edit(value), false)?)
+                        bytes.copy_from_slice(&code_page.encode(&picture.edit(value), false)?);
                     }
                     _ => number.write(value, bytes),
                 }

@@ -145,7 +145,7 @@ impl<'a> Words<'a> {
             }
             word @ ("LEADING" | "TRAILING") => {
                 entry.sign =
-                    Some(Sign { is_leading: word == "LEADING", is_separate: self.accept(&["SEPARATE"]) })
+                    Some(Sign { is_leading: word == "LEADING", is_separate: self.accept(&["SEPARATE"]) });
             }
             "SYNC" | "SYNCHRONIZED" => entry.is_synchronized = true,
             "JUST" | "JUSTIFIED" => entry.is_justified = true,
@@ -156,7 +156,7 @@ impl<'a> Words<'a> {
                 entry.usage = Some(
                     Usage::named(word)
                         .ok_or_else(|| format!("{word} is not a supported clause; is a period missing?"))?,
-                )
+                );
             }
         }
         Ok(())

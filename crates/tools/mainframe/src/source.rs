@@ -44,7 +44,7 @@ fn is_free_format(line: &str) -> bool {
         (line.len() - line.trim_start().len(), line.split_whitespace().next().unwrap_or_default());
     let is_level = (1..=2).contains(&first.len()) && first.bytes().all(|it| it.is_ascii_digit());
     let is_followed_by_name =
-        line.split_whitespace().nth(1).is_some_and(|it| it.starts_with(char::is_alphabetic));
+        line.split_whitespace().nth(1).is_some_and(|it| !it.starts_with(char::is_numeric));
     let has_indicator = line.chars().nth(SEQUENCE_COLUMNS).is_none_or(|it| " *-/Dd".contains(it));
     !has_indicator || indent < SEQUENCE_COLUMNS && is_level && is_followed_by_name
 }
@@ -70,7 +70,7 @@ fn logical_lines(text: &str) -> Vec<(usize, String)> {
                 }
             }
             (Some(' ' | '-'), _) if !code.trim().is_empty() => {
-                lines.push((number, format!("{code:CODE_COLUMNS$}")))
+                lines.push((number, format!("{code:CODE_COLUMNS$}")));
             }
             _ => {}
         }

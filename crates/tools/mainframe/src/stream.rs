@@ -106,9 +106,9 @@ fn add_columns(
         };
         for (heading, pointer) in occurrences {
             if item.field.is_some() {
-                columns.push((heading, pointer))
+                columns.push((heading, pointer));
             } else {
-                add_columns(codec, item, (&format!("{heading}."), &pointer), columns)
+                add_columns(codec, item, (&format!("{heading}."), &pointer), columns);
             }
         }
     }

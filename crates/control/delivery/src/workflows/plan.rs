@@ -71,7 +71,11 @@ impl RolloutRequest for PromoteInEmergency {
     fn preamble(&self) -> ApiResult<String> {
         let is_valid = REASON_BYTES.contains(&self.reason.trim().len());
         let preamble = is_valid.then(|| format!("EMERGENCY without approval ({}): ", self.reason));
-        preamble.ok_or_else(|| ApiError::invalid("params.reason: must name the incident in 10 to 300 bytes"))
+        preamble.ok_or_else(|| {
+            ApiError::invalid(
+                "params.reason: the reason for an emergency must name the incident in 10 to 300 bytes",
+            )
+        })
     }
 }
 

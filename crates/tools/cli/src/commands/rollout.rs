@@ -108,8 +108,11 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
                 if !current.status.paused
                     || progress(current).steps.last().is_none_or(|it| !it.is_passed) =>
             {
-                Err(Failure::rejected(format!("{} is not waiting at a step that has passed", current.name()))
-                    .hint("see `dujiang rollout status`"))
+                Err(Failure::rejected(format!(
+                    "the current step of {} has not passed its analysis, or has no pause",
+                    current.name()
+                ))
+                .hint("see `dujiang rollout status`"))
             }
             (Command::Resume(_) | Command::Promote(_), Some(current)) => {
                 operations::follow(client, control(client, current, "resume").await?, options).await

@@ -21,7 +21,7 @@ fn decodes_every_usage_and_sign() {
         ("PIC S9(4) COMP", "FFFE", json!(-2)),
         ("PIC 9(18) COMP-5", "FFFFFFFFFFFFFFFF", json!(u64::MAX.to_string())),
         ("COMP-1", "C276A000", json!(-118.625)),
-        ("COMP-2", "401999999999999B", json!(0.1)),
+        ("COMP-2", "401999999999999A", json!(0.1)),
         ("PIC $$,$$9.99CR", "40405BF1F2F34BF4F5C3D9", json!("-123.45")),
         ("PIC 999 BLANK WHEN ZERO", "404040", json!(0)),
         ("PIC X(3) JUST RIGHT", "4040C1", json!("A")),
