@@ -230,7 +230,7 @@ pub fn run(args: &Args, _: &Context) -> Result<(), Failure> {
             let file = tempfile::NamedTempFile::new_in(dir).map_err(Failure::file("write", out))?;
             let result =
                 encode((&codec, framing), reader, BufWriter::with_capacity(BUFFER_BYTES, &file), &|totals| {
-                    show(&progress, totals, size)
+                    show(&progress, totals, size);
                 });
             progress.clear();
             let totals = result.map_err(|error| Failure::failed(format!("{}: {error}", input.display())))?;
