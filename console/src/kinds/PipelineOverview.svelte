@@ -28,7 +28,7 @@
   const status = $derived(resource.status as PipelineStatus);
   const metrics = new Query<DeliveryMetrics>();
   const all = new Query<Resource[]>();
-  $effect(() => metrics.poll(POLL_MS, get.bind(null, apiPath('pipelines', name, 'metrics')) as () => Promise<DeliveryMetrics>));
+  $effect(() => metrics.poll(POLL_MS, () => get(apiPath('pipelines', name, 'metrics'))));
   $effect(() => all.poll(POLL_MS, () => listResources('releases')));
 
   const releases = $derived(

@@ -38,7 +38,7 @@
       <td>{team}</td>
       <td>{@render mark(card.total)}</td>
       <td>
-        <svg width={TREND.width} height={TREND.height} role="img" aria-label={days.map(([, it]) => `${percent(it)}%`).join(', ')}>
+        <svg width={TREND.width} height={TREND.height} role="img" aria-label="{text.trend}: {days.map(([, it]) => `${percent(it)}%`).join(', ')}">
           {#each days as [day, score], index (day)}
             {@const height = Math.max(1, (TREND.height * percent(score)) / 100)}
             <rect x={index * step} y={TREND.height - height} width={step - 1} {height}><title>{day}: {percent(score)}%</title></rect>

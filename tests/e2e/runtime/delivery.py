@@ -52,7 +52,7 @@ class Pipelines(unittest.TestCase):
     def test_team_cannot_delete_a_production_pipeline(self):
         cluster.apply("Pipeline", "core", stages=[{"name": "production", "application": "bank"}])
         dujiang("user", "create", "team", "--service", "--role", "application-team")
-        token = json.loads(dujiang("user", "token", "create", "team", "-o", "json"))["token"]
+        token = json.loads(dujiang("user", "token", "create", "team", "-o", "json"))["secret"]
         request = urllib.request.Request(f"http://{cluster.PREFIX}.1.1:7080/v1/pipelines/core", None, {"Authorization": f"Bearer {token}"}, method="DELETE")
         with self.assertRaises(urllib.error.HTTPError) as denied:
             urllib.request.urlopen(request)

@@ -3,6 +3,7 @@
 //! Errors are messages for the user, with the file and the cause.
 
 mod digest;
+mod files;
 mod junit;
 mod layout;
 mod metadata;

@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::digest::{file_error, sha256_of_file};
 use crate::junit::summarize_tests;
-use crate::package::{METADATA_BYTES_MAX, check_inside, list_files};
+use crate::files::{METADATA_BYTES_MAX, check_inside, list_files};
 
 const PROVENANCE_FILE: &str = "provenance.json";
 const SBOM_FILE: &str = "sbom.cdx.json";

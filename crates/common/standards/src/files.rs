@@ -11,7 +11,8 @@ use dujiang_yaml::stringify_numbers;
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-use crate::subject::{InputError, RESOURCE_KINDS, Source, Subject};
+use crate::input_error::InputError;
+use crate::subject::{RESOURCE_KINDS, Source, Subject};
 
 static KINDS: LazyLock<Registry> = LazyLock::new(dujiang_iaas::kinds::registry);
 /// The lists of a platform manifest, with the kind of their entries.

@@ -6,6 +6,7 @@
 mod directory;
 mod examples;
 mod files;
+mod input_error;
 mod kinds;
 mod openapi;
 mod references;

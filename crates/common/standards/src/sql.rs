@@ -8,7 +8,7 @@ use dujiang_yaml::line_at;
 use serde_json::{Value, json};
 use squawk_syntax::{SourceFile, SyntaxKind, SyntaxNode, SyntaxToken};
 
-use crate::subject::InputError;
+use crate::input_error::InputError;
 
 fn kind_name(kind: SyntaxKind) -> String {
     format!("{kind:?}").to_lowercase()

@@ -8,6 +8,7 @@ use dujiang_iaas::money::Money;
 use dujiang_yaml::{Positions, line_at};
 use serde_json::{Value, json};
 
+use crate::input_error::InputError;
 use crate::{openapi, sql};
 
 /// The resource kinds that standards can have as their scope, with their plurals.
@@ -27,9 +28,6 @@ pub const RESOURCE_KINDS: [(&str, &str); 12] = [
 ];
 /// The other scopes.
 pub(crate) const SOURCE_KINDS: [&str; 3] = ["Migration", "OpenApi", "Sbom"];
-
-/// The cause of an input error, with its line if that is known.
-pub(crate) type InputError = (Option<usize>, String);
 
 /// One resource, migration, OpenAPI document or SBOM.
 #[derive(Debug, Clone)]

@@ -26,6 +26,8 @@ pub type RunningSubjects = fn(App) -> BoxFuture<'static, ApiResult<Vec<Subject>>
 
 /// The standards and waivers in the store, without their examples. Until the built-in ones are stored, they apply as shipped.
 pub async fn rulebook(app: &App) -> ApiResult<Rulebook> {
+    // Read first, because the seeding may commit between the two reads.
+    let is_seeded = app.store().get(SEEDED_KEY).await?.is_some();
     let mut standards: BTreeMap<_, _> = app
         .resources
         .list::<StandardSpec>()
@@ -33,7 +35,7 @@ pub async fn rulebook(app: &App) -> ApiResult<Rulebook> {
         .into_iter()
         .map(|it| (it.metadata.name, it.spec))
         .collect();
-    if standards.is_empty() && app.store().get(SEEDED_KEY).await?.is_none() {
+    if standards.is_empty() && !is_seeded {
         standards = built_in();
     }
     let mut rulebook = Rulebook {

@@ -321,7 +321,7 @@ mod tests {
                 "etcd"
             ]
         );
-        let expected = json!([{"targets": ["127.0.11.1:8100", "127.0.11.1:8101"], "labels": {"dc": "a", "process": "shop"}}]);
+        let expected = json!([{"targets": ["127.0.11.1:8100", "127.0.11.1:8101"], "labels": {"dc": "a", "process": "shop", "revision": "0"}}]);
         assert_eq!(jobs[3]["static_configs"], expected);
         assert!(
             jobs.iter().all(|job| job["scheme"] == "https" && job["tls_config"]["cert_file"].is_string())

@@ -118,7 +118,7 @@ async fn requires_valid_message_signature() {
     let world = World::new(2).await;
     let b = world.account(1, 0, 0).await;
     let id = uuid::Uuid::now_v7().to_string();
-    let message = json!({"id": id, "from": "unit-1", "to": b, "kind": "credit",
+    let message = json!({"id": id, "to": b, "kind": "credit",
         "payload": {"from": "x", "amount": amount(1_000_000), "text": ""}});
     let path = format!("/v1/messages/{b}");
     let signature = dujiang_sdk::testing::secret(world.dir.path()).sign(message.to_string().as_bytes());

@@ -28,7 +28,8 @@ async fn serves_every_documented_route() {
                 let problem = problem(response).await;
                 // No telemetry collector runs in this test.
                 let expected = [Code::RequestInvalid, Code::NotFound, Code::MetricsUnavailable];
-                assert!(expected.contains(&problem.platform_code().unwrap()), "{name} {path}: {problem}");
+                let is_unsigned = path.ends_with("/webhook") && problem.code == Code::Forbidden;
+                assert!(is_unsigned || expected.contains(&problem.platform_code().unwrap()), "{name} {path}: {problem}");
             } else {
                 assert!(
                     item[method]["responses"].get(status.to_string()).is_some(),
