@@ -40,8 +40,14 @@ applications:
         key: { in: segment, form: hash }
       - prefix: /v1/accounts/
         key: { in: segment, form: { numeric: { length: 18, check_digit: iso7064-mod11-10 } } }
+        aliases: true
       - prefix: /v1/messages/
         key: { in: segment, form: { numeric: { length: 18, check_digit: iso7064-mod11-10 } } }
+        aliases: true
+      - prefix: /v1/aliases/  # resolves legacy account and card numbers
+        key: { in: segment, form: hash }
+      - prefix: /v1/imports/
+        key: { in: segment, form: { numeric: { length: 6 } } }
       - prefix: /v1/products/
         key: { in: segment, form: hash }
       - prefix: /v1/rates/

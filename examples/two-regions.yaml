@@ -40,8 +40,14 @@ applications:
         key: { in: segment, form: hash }
       - prefix: /v1/accounts/
         key: { in: segment, form: { numeric: { length: 18, check_digit: iso7064-mod11-10 } } }
+        aliases: true
       - prefix: /v1/messages/
         key: { in: segment, form: { numeric: { length: 18, check_digit: iso7064-mod11-10 } } }
+        aliases: true
+      - prefix: /v1/aliases/  # resolves legacy account and card numbers
+        key: { in: segment, form: hash }
+      - prefix: /v1/imports/
+        key: { in: segment, form: { numeric: { length: 6 } } }
       - prefix: /v1/products/
         key: { in: segment, form: hash }
       - prefix: /v1/rates/
@@ -64,6 +70,8 @@ applications:
         LEFT JOIN (SELECT account, sum(amount_minor) FROM public.entries GROUP BY account) AS booked USING (account)
         WHERE balance_minor <> coalesce(sum, 0)
       split: { prepare: public.prepare_split, cleanup: public.clean_up_split }
+      import:
+        token: { scopes: [imports:read, imports:write, cash:write, payments:write], claims: { principal_type: channel, member: "0000" } }
       token:
         scopes: [accounts:read, accounts:open, customers:write, payments:write, cash:write, credit:write, corrections:write, holds:write, business-day:write, ledger:read]
         claims: { principal_type: channel, member: "0000" }

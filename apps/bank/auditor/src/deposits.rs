@@ -122,7 +122,7 @@ impl<'b> DepositAudit<'_, 'b> {
         let mut movements = self.movements();
         let mut settled = Vec::new();
         let mut balance = 0_i128;
-        let mut carry = Fraction::zero();
+        let mut carry = Fraction::new(self.deposit.carried_minor, 1);
         let mut period = Period::begin(self.account.opened);
         let mut day = self.account.opened;
         let closing = self.account.closed.filter(|closed| *closed <= next_day(self.through));

@@ -20,6 +20,8 @@ CREATE TABLE customers (
     incapable boolean NOT NULL DEFAULT false,
     -- The registering member; null if a group-wide channel named none.
     registered_by text COLLATE "C",
+    -- The last import that contained the customer.
+    import_id text COLLATE "C",
     CONSTRAINT kind_requires_state CHECK ((kind IS NULL) = (state IS NULL)),
     CONSTRAINT person_requires_birth_date CHECK ((kind IS NOT DISTINCT FROM 'person') = (birth_date IS NOT NULL))
 );

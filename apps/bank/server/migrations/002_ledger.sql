@@ -3,8 +3,8 @@
 
 -- Numbers entries and events. Allocated while the accounts are locked, so numbers increase within each account.
 CREATE SEQUENCE entry_number;
--- The 12-digit serial part of account numbers.
-CREATE SEQUENCE account_serial MINVALUE 1 MAXVALUE 999999999999;
+-- The 12-digit serial part of account numbers. Imported accounts have the upper half of the range.
+CREATE SEQUENCE account_serial MINVALUE 1 MAXVALUE 499999999999;
 
 -- A posting is also the idempotency record of its key. It has no foreign keys: its accounts are locked when it is
 -- decided, and apply_entries() checks its entries.
@@ -152,9 +152,14 @@ CREATE TABLE accounts (
     opened_on date NOT NULL DEFAULT booking_day(),
     cohort text COLLATE "C" NOT NULL DEFAULT '',
     opening_event bigint DEFAULT nextval('entry_number'),
+    -- Of an imported account: its import, its number in the legacy system, and the interest that had accrued there.
+    import_id text COLLATE "C",
+    legacy_number text COLLATE "C",
+    imported_interest_minor bigint NOT NULL DEFAULT 0,
     CONSTRAINT balance_not_below_limit CHECK (balance_minor >= limit_minor)
 ) WITH (fillfactor = 50);
 CREATE INDEX accounts_by_customer ON accounts (customer);
+CREATE INDEX accounts_by_import ON accounts (import_id, account) WHERE import_id IS NOT NULL;
 CREATE INDEX accounts_by_product ON accounts (product, account);
 CREATE UNIQUE INDEX accounts_by_event ON accounts (opening_event) WHERE opening_event IS NOT NULL;
 -- A trigger, because CHECK constraints would be evaluated on every balance update.

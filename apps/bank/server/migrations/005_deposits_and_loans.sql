@@ -66,7 +66,7 @@ CREATE TABLE loan_agreements (
     repaid_from text COLLATE "C" NOT NULL
 );
 CREATE INDEX loan_agreements_by_source ON loan_agreements (repaid_from);
-CREATE TRIGGER loan_agreements_append_only BEFORE UPDATE OR DELETE OR TRUNCATE ON loan_agreements
+CREATE TRIGGER loan_agreements_append_only BEFORE DELETE OR TRUNCATE ON loan_agreements
     FOR EACH STATEMENT EXECUTE FUNCTION reject_change('a loan agreement is immutable');
 
 -- Updated in place once a day.

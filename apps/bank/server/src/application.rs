@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use axum::Router;
+use dujiang_api::import::AliasTarget;
+use dujiang_routing::slot_of;
 use dujiang_sdk::{
-    Application, Claims, Code, Failure, Message, MessageOutcome, Migration, Transaction, Unit, UnitContext,
+    AliasQuery, Application, Claims, Code, Failure, Message, MessageOutcome, Migration, Transaction, Unit, UnitContext,
 };
 use jiff::civil::{Date, Time};
 use prometheus_client::registry::Registry;
 
-use crate::api::openapi;
+use crate::api::{imports, openapi};
 use crate::api::routes::{instance_router, router};
 use crate::api::state::ApiState;
 use crate::catalog::changes::{self, CATALOG_MESSAGE};
@@ -37,6 +39,8 @@ pub struct BankConfig {
     pub clearing: Option<ClearingConfig>,
     /// Whether customers must complete KYC before opening accounts.
     pub require_kyc: bool,
+    /// The lengths of the legacy account and card numbers to which customers can transfer.
+    pub legacy_number_lengths: Vec<usize>,
 }
 
 /// The bank as a platform application. Cheap to clone.
@@ -58,7 +62,7 @@ impl Bank {
     /// Creates the application. It connects to nothing until a server runs it.
     pub fn new(config: BankConfig) -> Self {
         Self {
-            api: Arc::new(ApiState::new(config.clearing, config.require_kyc)),
+            api: Arc::new(ApiState::new(config.clearing, config.require_kyc, config.legacy_number_lengths)),
             cut_off: config.cut_off,
             end_of_day_metrics: Metrics::default(),
             migrations: config.first_day.map_or(MIGRATIONS, |day| schema::migrations(MIGRATIONS, day)),
@@ -81,7 +85,7 @@ impl Application for Bank {
     }
 
     fn unit_routes(&self) -> Router {
-        Router::from(router()).with_state(Arc::clone(&self.api))
+        Router::from(router()).merge(imports::router()).with_state(Arc::clone(&self.api))
     }
 
     fn instance_routes(&self) -> Router {
@@ -121,6 +125,11 @@ impl Application for Bank {
             RECALL_MESSAGE => recalls::settle(tx, message, outcome).await,
             _ => cross_unit::settle(tx, message, outcome).await,
         }
+    }
+
+    async fn resolve(&self, unit: &UnitContext, query: AliasQuery) -> Result<AliasTarget, Failure> {
+        unit.require(slot_of(query.alias.as_bytes()))?;
+        self.api.aliases.submit(unit, query).await
     }
 
     async fn background(&self, unit: UnitContext) {

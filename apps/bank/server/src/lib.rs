@@ -7,6 +7,7 @@
 //! | wiring | `application`, `schema` | the SDK integration and migrations |
 //! | entry points | `api`, `jobs`, `seed`, `audit` | HTTP, background jobs and maintenance |
 //! | controls | `tasks` | authorization, officer limits, maker-checker, journaling |
+//! | migration | `imports` | loads, reads back and hands back the accounts of a legacy system |
 //! | use cases | `operations` | one transaction body per business operation |
 //! | posting | `engine`, `subledgers` | batched payments; deposit, loan and receivable state |
 //! | ledger | `ledger` | account locks, postings and turnover |
@@ -20,6 +21,7 @@ mod catalog;
 mod clearing;
 mod common;
 mod engine;
+mod imports;
 mod jobs;
 mod journal;
 mod ledger;

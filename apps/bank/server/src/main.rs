@@ -72,6 +72,9 @@ struct Args {
     /// Open accounts only for active customers who have completed KYC.
     #[arg(long)]
     require_kyc: bool,
+    /// The lengths of the legacy account and card numbers to which customers can transfer
+    #[arg(long, value_name = "DIGITS", value_delimiter = ',', default_value = "16,19")]
+    legacy_number_lengths: Vec<usize>,
 }
 
 /// Available clearing system adapters.
@@ -123,8 +126,8 @@ async fn serve(args: Args) -> Result<(), Box<dyn std::error::Error>> {
     let clearing = args.clearing_config();
     let options =
         Options { listen: args.listen, units: args.units, secret: args.secret, identity: args.identity };
-    let Args { cut_off, first_day, require_kyc, .. } = args;
-    let bank = Bank::new(BankConfig { cut_off, first_day, clearing, require_kyc });
+    let Args { cut_off, first_day, require_kyc, legacy_number_lengths, .. } = args;
+    let bank = Bank::new(BankConfig { cut_off, first_day, clearing, require_kyc, legacy_number_lengths });
     let server = Server::bind(bank, &options).await?;
     tracing::info!(address = %server.address(), "listening");
     server

@@ -17,6 +17,7 @@ pub(crate) const MIGRATIONS: &[Migration] = &[
     Migration { component: "bank", version: 6, sql: include_str!("../migrations/006_general_ledger.sql") },
     Migration { component: "bank", version: 7, sql: include_str!("../migrations/007_controls.sql") },
     Migration { component: "bank", version: 8, sql: include_str!("../migrations/008_splits.sql") },
+    Migration { component: "bank", version: 9, sql: include_str!("../migrations/009_imports.sql") },
 ];
 
 /// Appends a migration that sets a new unit's first business day, for conversions from another system and for

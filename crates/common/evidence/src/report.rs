@@ -84,6 +84,8 @@ pub enum Kind {
     Failover,
     /// A fault injected under load.
     Drill,
+    /// A comparison of imported data with its source.
+    Reconciliation,
     /// Any other workflow.
     Operation,
 }

@@ -50,6 +50,7 @@ pub mod visibility;
 
 pub use error::Error;
 pub use extensions::Extensions;
+pub use handlers::issue_application_token;
 pub use policies::check_policies;
 pub use server::{Options, Server, serve};
 pub use state::{App, ServerState, Trust};

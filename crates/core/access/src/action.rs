@@ -77,7 +77,7 @@ actions! {
     DatabasesList = "databases.list", Denied;
     /// Obtain read-only database credentials, or read sessions and loss manifests.
     DatabasesRead = "databases.read", Start;
-    /// Back up, restore, configure or upgrade a database, or cancel a session.
+    /// Back up, restore, configure or upgrade a database, migrate data into it, or cancel a session.
     DatabasesMaintain = "databases.maintain", Change;
     /// Obtain the credentials of an application in dev/test, to run it locally.
     ApplicationsRun = "applications.run", Start;

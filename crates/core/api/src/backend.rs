@@ -1,13 +1,13 @@
 //! External systems to which the gateways forward requests.
 
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr};
 
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use crate::host::HostSpec;
 use crate::platform::ApplicationSpec;
-use crate::{FieldErrors, ResourceSet};
+use crate::{AppId, FieldErrors, ResourceSet};
 
 /// Plural of the kind whose spec has an `address` and an optional [`BackendSpec`].
 pub const EXTERNAL_SYSTEMS: &str = "externalsystems";
@@ -19,7 +19,12 @@ pub struct BackendSpec {
     /// The system's HTTP port.
     pub port: u16,
     /// Path prefixes, such as `/legacy/`. They must not overlap an application's, except its catch-all `/`.
+    #[serde(default)]
     pub prefixes: Vec<String>,
+    /// The application that replaces it. It gets the requests whose alias that application does not own. It must deduplicate
+    /// them by `Idempotency-Key`, and has no `prefixes`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub legacy_of: Option<AppId>,
 }
 
 impl BackendSpec {
@@ -27,10 +32,20 @@ impl BackendSpec {
     pub fn validate(&self, address: IpAddr, others: &ResourceSet, errors: &mut FieldErrors) {
         let field = "spec.backend.prefixes";
         errors.range("spec.backend.port", self.port, 1..=65_535);
-        errors.length(field, self.prefixes.len(), 1..=16);
-        let is_host = others.list::<HostSpec>().iter().any(|host| host.spec.address == address);
+        // A prefix would expose a legacy system's migration and message endpoints to clients.
+        errors.length(field, self.prefixes.len(), if self.legacy_of.is_some() { 0..=0 } else { 1..=16 });
+        if let Some(application) = &self.legacy_of {
+            let exists = others.get::<ApplicationSpec>(application.as_str()).is_some();
+            errors.require(exists, "spec.backend.legacy_of", format!("there is no application {application}"));
+        }
+        let hosts = others.list::<HostSpec>();
+        let is_host = hosts.iter().any(|host| host.spec.address == address);
+        // A platform on one machine has all its addresses on the loopback interface.
+        let is_neighbor = self.legacy_of.is_some()
+            && address != Ipv4Addr::LOCALHOST
+            && hosts.iter().all(|host| host.spec.address.is_loopback());
         errors.require(
-            !(is_host || address.is_loopback() || address.is_unspecified()),
+            !(is_host || address.is_loopback() && !is_neighbor || address.is_unspecified()),
             "spec.address",
             "a backend must not be a host of the platform",
         );

@@ -29,8 +29,22 @@ pub struct HooksSpec {
     /// The SQL functions that a split calls. Without them, the application's units cannot be split.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub split: Option<SplitHooks>,
+    /// Access to its import API. Without it, nothing can be migrated to the application.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub import: Option<ImportAccess>,
     /// The access token that hooks receive.
     pub token: TokenSpec,
+}
+
+/// The access token for an application's import API.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ImportAccess {
+    /// Its contents, if the platform issues it.
+    pub token: TokenSpec,
+    /// With `spec.auth`, the file on every control server host that holds it.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub token_file: Option<String>,
 }
 
 /// Names of the SQL functions that run in both units of a split, each of which starts with all of the data.
@@ -48,6 +62,7 @@ impl HooksSpec {
     /// Returns the validation errors, each starting with the field's name.
     pub fn validate(&self) -> Vec<String> {
         let mut errors = self.token.validate();
+        errors.extend(self.import.iter().flat_map(|it| it.token.validate()).map(|error| format!("import.{error}")));
         for (field, command) in [
             ("workload", &self.workload),
             ("checker", &self.checker),

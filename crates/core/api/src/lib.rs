@@ -19,6 +19,7 @@ pub mod health;
 pub mod hooks;
 pub mod host;
 pub mod ids;
+pub mod import;
 pub mod instances;
 pub mod join;
 pub mod kind;

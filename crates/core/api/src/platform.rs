@@ -255,6 +255,10 @@ pub struct RouteRule {
     /// Overrides of the gateway's limits.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub limits: Option<RouteLimits>,
+    /// Whether a number of another length than the key's is an alias, such as a legacy account number. The gateway resolves
+    /// it at the application, and forwards the request under its key or to the legacy system.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub aliases: bool,
 }
 
 /// The limits of one route. An omitted one has the gateway's default.

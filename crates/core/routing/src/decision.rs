@@ -5,15 +5,17 @@
 use std::borrow::Cow;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::SocketAddr;
+use std::ops::Range;
 
 use dujiang_api::bindings::{DatabaseRoute, UnitAssignment, UnitAssignments};
 use dujiang_api::canary::CanaryTraffic;
 use dujiang_api::ids::SLOT_COUNT;
-use dujiang_api::platform::{KeySource, RouteLimits, RouteRule};
+use dujiang_api::import::is_alias;
+use dujiang_api::platform::{KeyForm, KeySource, RouteLimits, RouteRule};
 use dujiang_api::{AppId, Code, Epoch, HostId, Revision, Slot, UnitId};
 
 use crate::table::{ApplicationRoute, BackendRoute, Grant};
-use crate::{Mode, RoutingTable, slot_of_key};
+use crate::{Mode, RoutingTable, slot_of, slot_of_key};
 
 /// Sentinel for a slot without an owner. There are fewer slots, and thus units, than this.
 const UNOWNED: u16 = u16::MAX;
@@ -134,6 +136,11 @@ impl CompiledApplication {
     pub(crate) fn slot<'h>(&self, path: &str, header: impl FnOnce(&str) -> HeaderText<'h>) -> Option<Slot> {
         let path = path.split_once('?').map_or(path, |(path, _)| path);
         key_slot(self.rule(path)?, path, header).ok()?
+    }
+
+    /// The position of the routing key in a path, if the key is an alias.
+    pub fn alias(&self, path: &str) -> Option<Range<usize>> {
+        alias_range(self.rule(path)?, path)
     }
 
     /// The limits of the route that serves a path.
@@ -313,6 +320,11 @@ impl CompiledTable {
         rules.rev().max_by_key(|(_, rule)| rule.prefix.len())
     }
 
+    /// The index of the backend that an application replaces.
+    pub fn legacy_backend(&self, application: &AppId) -> Option<usize> {
+        self.backends.iter().position(|backend| backend.legacy_of.as_ref() == Some(application))
+    }
+
     /// The backend with the longest matching prefix.
     fn backend(&self, path: &str) -> Option<usize> {
         let (mut best, mut length) = (None, 0);
@@ -338,11 +350,21 @@ impl CompiledTable {
     }
 }
 
+fn alias_range(rule: &RouteRule, path: &str) -> Option<Range<usize>> {
+    let (true, KeySource::Segment { form: KeyForm::Numeric { length, .. } }) = (rule.aliases, &rule.key) else { return None };
+    let start = rule.prefix.len();
+    let key = path[start..].split(['/', '?']).next()?;
+    is_alias(key, usize::from(*length)).then_some(start..start + key.len())
+}
+
 fn key_slot<'h>(
     rule: &RouteRule,
     path: &str,
     header: impl FnOnce(&str) -> HeaderText<'h>,
 ) -> Result<Option<Slot>, Rejection> {
+    if let Some(alias) = alias_range(rule, path) {
+        return Ok(Some(slot_of(path[alias].as_bytes())));
+    }
     let (form, key) = match &rule.key {
         KeySource::None => return Ok(None),
         KeySource::Segment { form } => (*form, segment_key(&path[rule.prefix.len()..])?),

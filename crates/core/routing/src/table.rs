@@ -126,6 +126,9 @@ pub struct BackendRoute {
     pub address: SocketAddr,
     /// The path prefixes that it serves.
     pub prefixes: Vec<String>,
+    /// The application whose unmigrated aliases it serves.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub legacy_of: Option<AppId>,
 }
 
 /// The difference between two tables that have the same units, hosts and applications.

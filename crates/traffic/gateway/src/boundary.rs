@@ -31,7 +31,7 @@ pub(crate) fn is_proxy_header(name: &str) -> bool {
         || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
 }
 
-/// True if a server could resolve the path (without query) to metrics, health checks or messages between units.
+/// True if a server could resolve the path (without query) to metrics, health checks, aliases or messages between units.
 ///
 /// Servers normalize differently, so the most lenient reading counts: percent-decoded twice, case-insensitive, with
 /// backslashes as separators, and without empty segments, path parameters or file extensions. A disguised `..` could lead
@@ -53,7 +53,7 @@ fn resolves_to_internal(path: &[u8]) -> bool {
     let mut names = segments.filter(|segment| !matches!(segment, [] | [b'.']));
     let (first, second) = (names.next().unwrap_or_default(), names.next().unwrap_or_default());
     let is = |segment: &[u8], name: &str| before(segment, b".").eq_ignore_ascii_case(name.as_bytes());
-    INTERNAL_ROOTS.iter().any(|root| is(first, root)) || is(first, "v1") && is(second, "messages")
+    INTERNAL_ROOTS.iter().any(|root| is(first, root)) || is(first, "v1") && (is(second, "messages") || is(second, "aliases"))
 }
 
 fn before<'a>(bytes: &'a [u8], delimiters: &[u8]) -> &'a [u8] {
@@ -83,7 +83,7 @@ mod tests {
     fn recognizes_disguised_internal_paths() {
         let internal = "/metrics /metrics/ //metrics /METRICS /%6detrics /%256detrics /%2fmetrics /\\metrics /metrics;a=b \
             /;/metrics /.;/metrics /metrics.json /metrics%20 /metrics%00x /metrics%3fx /x/..;/metrics /x%2f..%2fmetrics \
-            /x/%252e%252e/metrics /healthz /readyz /v1/messages/1 /v1//Messages/1";
+            /x/%252e%252e/metrics /healthz /readyz /v1/messages/1 /v1//Messages/1 /v1/aliases/1";
         for path in internal.split(' ') {
             assert!(is_internal_path(path), "{path}");
         }

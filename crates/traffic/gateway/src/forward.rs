@@ -49,10 +49,19 @@ impl RequestContext<'_> {
             Err(problem) if problem.is_not_executed() => return AttemptResult::NotExecuted(problem),
             Err(problem) => return AttemptResult::Response(problem_response(&problem)),
         };
+        let alias = route.application().and_then(|application| application.alias(outgoing.request.path));
+        match alias.filter(|_| !self.client.is_gateway()) {
+            Some(alias) => Box::pin(self.attempt_alias(outgoing, route, alias)).await,
+            None => self.attempt_route(outgoing, &route).await,
+        }
+    }
+
+    /// Forwards the request once along a route.
+    pub(crate) async fn attempt_route(&mut self, outgoing: &mut UpstreamRequest<'_>, route: &Route) -> AttemptResult {
         let mut in_flight = None;
         let compiled = match route.target {
             Target::Application(application) => {
-                let mut result = self.via_instances(outgoing, &route, application, &mut in_flight).await;
+                let mut result = self.via_instances(outgoing, route, application, &mut in_flight).await;
                 for gateway in &route.view.applications[application].fallbacks {
                     if self.client.is_gateway()
                         || !matches!(result, AttemptResult::NotExecuted(_))
@@ -62,7 +71,7 @@ impl RequestContext<'_> {
                     }
                     result = Box::pin(self.via(
                         outgoing,
-                        &route,
+                        route,
                         gateway,
                         None,
                         "The application has no ready instance.",
@@ -75,7 +84,7 @@ impl RequestContext<'_> {
                 let unreachable = "The external system cannot be reached.";
                 return Box::pin(self.via(
                     outgoing,
-                    &route,
+                    route,
                     &route.view.backends[backend],
                     None,
                     unreachable,
@@ -95,9 +104,9 @@ impl RequestContext<'_> {
         }
         in_flight = Some(self.worker.in_flight(&unit.shard));
         match &unit.mesh {
-            None => self.via_instances(outgoing, &route, compiled.application, &mut in_flight).await,
+            None => self.via_instances(outgoing, route, compiled.application, &mut in_flight).await,
             Some(gateway) => {
-                self.via(outgoing, &route, gateway, in_flight, "The unit's home cannot be reached.").await
+                self.via(outgoing, route, gateway, in_flight, "The unit's home cannot be reached.").await
             }
         }
     }

@@ -16,6 +16,7 @@ mod accept;
 mod access_log;
 mod admin;
 mod affinity;
+mod alias;
 mod boundary;
 mod cache;
 mod calls;

@@ -138,7 +138,7 @@ impl RequestContext<'_> {
         }
     }
 
-    fn outgoing<'m>(
+    pub(crate) fn outgoing<'m>(
         &self,
         request: &'m ValidRequest<'m>,
         route: &Route,

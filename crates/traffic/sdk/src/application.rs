@@ -1,6 +1,7 @@
 //! The trait that an application implements to be served by the SDK.
 
 use axum::Router;
+use dujiang_api::import::AliasTarget;
 use prometheus_client::registry::Registry;
 
 use crate::bearer::Claims;
@@ -10,6 +11,17 @@ use crate::message::{Message, MessageOutcome};
 use crate::migrate::Migration;
 use crate::transaction::Transaction;
 use crate::units::Unit;
+
+/// A gateway's request for the owner of an alias.
+#[derive(Debug, Clone)]
+pub struct AliasQuery {
+    /// The alias.
+    pub alias: String,
+    /// The `Idempotency-Key` of the request that is being routed.
+    pub key: Option<String>,
+    /// Whether that request is a message between units.
+    pub is_message: bool,
+}
 
 /// An application on the platform.
 pub trait Application: Send + Sync + 'static {
@@ -60,6 +72,12 @@ pub trait Application: Send + Sync + 'static {
         message: &Message,
         outcome: &MessageOutcome,
     ) -> impl Future<Output = Result<(), Failure>> + Send;
+
+    /// The owner of an alias on a route with `aliases`. [`Failure::not_executed`] makes the gateway hold the request.
+    fn resolve(&self, unit: &UnitContext, query: AliasQuery) -> impl Future<Output = Result<AliasTarget, Failure>> + Send {
+        let _ = (unit, query);
+        std::future::ready(Ok(AliasTarget::Legacy))
+    }
 
     /// Background task for a unit. It runs on one stable instance, never a canary, while the local replica is the primary in the
     /// context's epoch. It can be cancelled at any await, which rolls back uncommitted work, and restarts at

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use axum::extract::State;
 use dujiang_api::Code;
+use dujiang_api::import::is_alias;
 use http::{HeaderMap, StatusCode};
 
 use crate::application::Application;
@@ -48,13 +49,14 @@ pub(crate) async fn receive<A: Application>(
     let message: Message = serde_json::from_slice(&bytes)
         .map_err(|error| Rejection::new(Code::RequestInvalid, format!("invalid message: {error}")))?;
     let key = key_of(&headers)?;
-    if key != message.id.to_string() || to != message.to {
+    // The gateway replaces an alias in the path by its key.
+    if key != message.id.to_string() || to != message.to && !is_alias(&message.to, to.len()) {
         return Err(Rejection::new(
             Code::RequestInvalid,
             "the path or Idempotency-Key does not match the message",
         ));
     }
-    let key = RequestKey::new(key, &[&bytes]);
+    let (key, message) = (RequestKey::new(key, &[&bytes]), Message { to, ..message });
     let work = Receive { app: &*app, unit: context.unit(), message: &message };
     let reply = idempotency::once(&context.unit, context.epoch, &context.metrics, &INBOX, &key, &work).await;
     Ok(context.count_unknown(reply)?)

@@ -9,6 +9,7 @@
 //!
 //! Every response has one of four outcomes: committed, rejected, not executed (safe to retry) or unknown.
 
+mod aliases;
 mod application;
 mod background;
 mod batch;
@@ -37,7 +38,7 @@ mod trace;
 mod transaction;
 mod units;
 
-pub use application::Application;
+pub use application::{AliasQuery, Application};
 pub use batch::{Batch, BatchPlan, Batcher, FencedConnection, conflict_key};
 pub use bearer::Claims;
 pub use body::BODY_BYTES_MAX;

@@ -39,6 +39,8 @@ pub struct Message {
 pub enum MessageOutcome {
     /// Its effect is committed.
     Applied,
+    /// The legacy system has applied it, because the destination is an alias that is not migrated.
+    External,
     /// Permanently rejected, without effect.
     Rejected {
         /// The error code.

@@ -128,7 +128,7 @@ impl<A: Application> Relay<A> {
             log.in_scope(|| span.end(&format!("message {}", message.kind)));
         }
         let label = match attempt {
-            Ok(MessageOutcome::Applied) => "applied",
+            Ok(MessageOutcome::Applied | MessageOutcome::External) => "applied",
             Ok(MessageOutcome::Rejected { .. }) => "rejected",
             Err(error) => {
                 tracing::debug!(message = %message.id, to = message.to, %error, "delivery failed; retrying");

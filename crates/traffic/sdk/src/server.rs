@@ -53,6 +53,8 @@ const REQUEST_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// Route of messages between units. They are authenticated by their signature, which no token replaces.
 const MESSAGES: &str = "/v1/messages/{to}";
+/// Route of a gateway's own requests, which have no token.
+const ALIASES: &str = "/v1/aliases/{alias}";
 
 /// An instance that is bound and not running yet.
 pub struct Server<A> {
@@ -137,7 +139,8 @@ fn router<A: Application>(
     stopping: &Arc<AtomicBool>,
     is_stable: watch::Sender<bool>,
 ) -> Router {
-    let messages = Router::new().route(MESSAGES, post(inbox::receive::<A>)).with_state(Arc::clone(app));
+    let messages = Router::new().route(MESSAGES, post(inbox::receive::<A>));
+    let messages = messages.route(ALIASES, get(crate::aliases::resolve::<A>)).with_state(Arc::clone(app));
     let document = Arc::new(app.openapi());
     let stopping = Arc::clone(stopping);
     let caller = A::REQUIRES_TOKEN.then_some(A::caller as CallerName);
@@ -212,8 +215,8 @@ async fn instance_middleware(
 
 /// The concurrency limit excludes health checks, so that they succeed under overload.
 async fn unit_middleware(State(layer): State<Arc<UnitLayer>>, request: Request, next: Next) -> Response {
-    let is_message = request.extensions().get::<MatchedPath>().is_some_and(|path| path.as_str() == MESSAGES);
-    let caller = layer.caller.filter(|_| !is_message);
+    let is_internal = request.extensions().get::<MatchedPath>().is_some_and(|path| matches!(path.as_str(), MESSAGES | ALIASES));
+    let caller = layer.caller.filter(|_| !is_internal);
     let serve = async |request| match enter(&layer.state, caller, request, next).await {
         Ok(response) => response,
         Err(rejection) => rejection.into_response(),

@@ -26,6 +26,9 @@ pub enum Product {
 pub struct Deposit {
     /// GL code of accrued interest payable.
     pub accrued: String,
+    /// Interest that had accrued in a legacy system when the account was imported, in minor units.
+    #[serde(default)]
+    pub carried_minor: i64,
     /// Interest terms.
     pub terms: DepositTerms,
 }

@@ -167,7 +167,7 @@ impl DepositRow<'_> {
         if until != day {
             return Err(ProcessingError::UnprocessedDays { until });
         }
-        let start = || Accrual::start(self.opening.on, self.currency);
+        let start = || Accrual::open(self.opening, self.currency);
         Ok(self.state.as_ref().map_or_else(start, |state| state.accrual.clone()))
     }
 
@@ -235,7 +235,7 @@ impl DepositRow<'_> {
         resolved: &ResolvedRates<'_>,
     ) -> Result<DayOutcome, ProcessingError> {
         let before = self.settled_before();
-        let booked_before = self.state.as_ref().map_or(0, |state| state.booked_minor);
+        let booked_before = self.state.as_ref().map_or(self.opening.carried_minor, |state| state.booked_minor);
         let accrued = accrual.value(day, resolved)?.rounded()?;
         let booked_minor = settled.interest_minor.checked_add(accrued).ok_or(ProcessingError::OutOfRange)?;
         Ok(DayOutcome {

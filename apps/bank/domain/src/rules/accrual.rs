@@ -65,6 +65,11 @@ impl Accrual {
         Self { currency, from: on, until: on, exact: Interest::ZERO, minor_days: Vec::new(), booked_minor: 0 }
     }
 
+    /// Starts an account's first accrual.
+    pub fn open(opening: crate::rules::terms::Opening, currency: Currency) -> Self {
+        Self { exact: Interest::from_minor(opening.carried_minor), ..Self::start(opening.on, currency) }
+    }
+
     /// Restores an accrual from storage.
     pub fn from_parts(parts: AccrualParts, currency: Currency) -> Self {
         let AccrualParts { from, until, exact, minor_days } = parts;

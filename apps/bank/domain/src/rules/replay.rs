@@ -51,7 +51,7 @@ pub fn replay(
         // Clamp value dates to the opening date.
         due.entry(movement.value_date.max(opening.on)).or_default().push(movement.minor);
     }
-    let mut accrual = Accrual::start(opening.on, currency);
+    let mut accrual = Accrual::open(opening, currency);
     let mut balance = Money::zero(currency);
     let mut settled: Vec<SettledInterest> = Vec::new();
     while accrual.until() < until {

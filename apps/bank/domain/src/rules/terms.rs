@@ -146,6 +146,8 @@ pub struct Opening {
     pub on: Date,
     /// Term in months, if any.
     pub months: Option<u16>,
+    /// Interest that had accrued in a legacy system, in minor units. It is paid with the first settlement.
+    pub carried_minor: i64,
 }
 
 /// Rates resolved once for a date range and reusable across accounts.

@@ -197,6 +197,11 @@ impl Access {
         Ok(results)
     }
 
+    /// True if a number has the form of the legacy system's account or card numbers.
+    pub(super) fn is_legacy_number(&self, number: &str) -> bool {
+        self.state.legacy_number_lengths.contains(&number.len()) && input::legacy_number(number).is_ok()
+    }
+
     /// True if internal notes must be left out of the response.
     pub(crate) fn is_customer(&self) -> bool {
         self.principal.kind() == PrincipalType::Customer

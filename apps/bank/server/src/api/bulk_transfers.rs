@@ -123,7 +123,7 @@ impl BulkTransfer {
                     "the payer belongs to another unit; send the transfer in a request for that unit";
                 Problem::new(BankCode::AccountInOtherUnit, detail)
             })?;
-            request.to_instruction(access.unit(), &access.scoped_key(key), from)
+            request.to_instruction(access, &access.scoped_key(key), from)
         });
         (self.key, instruction)
     }

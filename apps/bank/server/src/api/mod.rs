@@ -13,6 +13,7 @@ mod customers;
 mod events;
 mod exchange;
 mod holds;
+pub(crate) mod imports;
 mod kyc;
 mod loans;
 mod members;

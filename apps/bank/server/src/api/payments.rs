@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use axum::extract::{Path, State};
 use dujiang_bank_domain::AccountNumber;
-use dujiang_sdk::{Code, Problem, Rejection, Reply, Unit, Write};
+use dujiang_sdk::{Code, Problem, Rejection, Reply, Write};
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -35,7 +35,7 @@ pub(super) struct CashRequest {
 #[derive(Debug, Serialize, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 pub(super) struct TransferRequest {
-    /// Payee account number.
+    /// Payee account number, or an account or card number of the legacy system.
     pub(crate) to: String,
     /// Amount.
     pub(crate) amount: Amount,
@@ -112,7 +112,7 @@ pub(super) async fn transfer(
     write: Write<TransferRequest>,
 ) -> Result<Reply, Rejection> {
     let from = input::routed_account(&access, &account)?;
-    let instruction = write.body.to_instruction(access.unit(), write.key.as_str(), from)?;
+    let instruction = write.body.to_instruction(&access, write.key.as_str(), from)?;
     Ok(access.submit(instruction, write.body.value_day).await?)
 }
 
@@ -125,19 +125,23 @@ impl CashRequest {
 
 impl TransferRequest {
     /// Validates the request.
-    pub(crate) fn to_instruction(
+    pub(super) fn to_instruction(
         &self,
-        unit: &Unit,
+        access: &Access,
         key: &str,
         from: AccountNumber,
     ) -> Result<PostingInstruction, Problem> {
         let amount = self.amount.check()?;
         let text = input::text(&self.text)?;
+        if access.is_legacy_number(&self.to) && self.value_day.is_none() {
+            let kind = InstructionKind::LegacyTransfer { from, to: self.to.clone() };
+            return Ok(PostingInstruction::new(key, kind, amount, text));
+        }
         let to = input::account(&self.to)?;
         if from == to {
             return Err(Problem::new(Code::RequestInvalid, "payer and payee must be different accounts"));
         }
-        let kind = InstructionKind::Transfer { from, to, same_unit: unit.owns(to.slot()) };
+        let kind = InstructionKind::Transfer { from, to, same_unit: access.unit().owns(to.slot()) };
         Ok(PostingInstruction::new(key, kind, amount, text))
     }
 }

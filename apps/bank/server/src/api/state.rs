@@ -11,6 +11,7 @@ use crate::engine::batch::PostingEngine;
 use crate::engine::instruction::InstructionKind;
 use crate::engine::lookup::AccountLookup;
 use crate::engine::payee::Payee;
+use crate::imports::directory::AliasLookup;
 
 /// Concurrent batches per unit: one works while the other waits for its commit.
 const LANES: usize = 2;
@@ -27,10 +28,12 @@ pub(crate) struct ApiState {
     pub(crate) clearing: Option<ClearingConfig>,
     /// Whether customers must complete KYC before opening accounts.
     pub(crate) require_kyc: bool,
+    pub(crate) legacy_number_lengths: Vec<usize>,
+    pub(crate) aliases: Batcher<AliasLookup>,
 }
 
 impl ApiState {
-    pub(crate) fn new(clearing: Option<ClearingConfig>, require_kyc: bool) -> Self {
+    pub(crate) fn new(clearing: Option<ClearingConfig>, require_kyc: bool, legacy_number_lengths: Vec<usize>) -> Self {
         Self {
             postings: Batcher::new(PostingEngine, LANES),
             // A lookup takes under a millisecond; a second lane would only halve the batches.
@@ -39,6 +42,8 @@ impl ApiState {
             event_readers: Arc::new(Semaphore::new(READERS_MAX)),
             clearing,
             require_kyc,
+            legacy_number_lengths,
+            aliases: Batcher::new(AliasLookup, 1),
         }
     }
 }

@@ -53,6 +53,8 @@ pub(super) fn in_force(versions: &[Value], opened_under: i32) -> Option<&Value> 
 
 /// The stored agreement of one account.
 pub(super) struct StoredAgreement {
+    /// Interest that had accrued in a legacy system.
+    pub(super) carried_minor: i64,
     /// Loan principal.
     pub(super) lent_minor: Option<i64>,
     pub(super) agreement: Option<Value>,
@@ -68,7 +70,7 @@ impl StoredAgreement {
         match (kind["type"].as_str()?, class.accruals) {
             ("current", [accrued]) => {
                 let terms = terms(&kind["interest"])?;
-                Some(Product::Deposit(Deposit { accrued: (*accrued).to_owned(), terms }))
+                Some(Product::Deposit(Deposit { carried_minor: self.carried_minor, accrued: (*accrued).to_owned(), terms }))
             }
             ("fixed_term" | "notice_deposit", [accrued]) => {
                 time_deposit(kind, accrued, &Vec::deserialize(self.contract.as_ref()?).ok()?)

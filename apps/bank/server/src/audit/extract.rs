@@ -45,7 +45,7 @@ pub struct AuditExtract {
     /// The ledger data.
     pub input: AuditInput,
     /// Count of accounts whose interest cannot be recomputed, by product: the terms changed or are
-    /// unsupported, or a notice cancellation and a withdrawal fall on the same day.
+    /// unsupported, the contract was imported, or a notice cancellation and a withdrawal fall on the same day.
     pub skipped: BTreeMap<String, u64>,
     /// Index of each account in the ledger data.
     indexes: HashMap<String, usize>,
@@ -232,6 +232,7 @@ impl AuditExtract {
         let class = Class::of(code)
             .ok_or_else(|| Failure::internal(format!("{account} is of an unknown class: {code}")))?;
         let own = StoredAgreement {
+            carried_minor: row.try_get("imported_interest_minor")?,
             lent_minor: row.try_get("principal_minor")?,
             agreement: row.try_get("agreement")?,
             early: row.try_get("early")?,
@@ -240,7 +241,9 @@ impl AuditExtract {
         let opened_under = row.try_get("product_version")?;
         let none = ProductHistory::default();
         let line = lines.get(code).unwrap_or(&none);
-        let terms = in_force(&line.versions, opened_under);
+        // An imported contract began in the legacy system, and an account that is not live may continue there.
+        let is_unverifiable: bool = row.try_get("is_unverifiable")?;
+        let terms = in_force(&line.versions, opened_under).filter(|_| !is_unverifiable);
         let product = terms.and_then(|kind| own.product(class, kind)).unwrap_or_else(|| {
             *self.skipped.entry(code.to_owned()).or_default() += 1;
             Product::UnknownTerms(class.accruals.iter().map(|code| (*code).to_owned()).collect())

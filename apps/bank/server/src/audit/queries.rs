@@ -46,7 +46,9 @@ const ACCOUNTS: &str = "
         FROM time_deposits GROUP BY account
     )
     SELECT account, currency, member, branch, cohort, opened_on, limit_minor, balance_minor, product, product_version,
-        CASE state WHEN 'closed' THEN until END AS closed_on, principal_minor, agreement, early, contract
+        CASE state WHEN 'closed' THEN until END AS closed_on, principal_minor, agreement, early, contract,
+        imported_interest_minor, import_id IS NOT NULL
+            AND (blocks & 3 = 3 OR import_id IN (SELECT import_id FROM imports WHERE state <> 'live')) AS is_unverifiable
     FROM accounts LEFT JOIN deposit_state USING (account) LEFT JOIN loan_agreements USING (account)
         LEFT JOIN repaid USING (account) LEFT JOIN contracts USING (account)";
 

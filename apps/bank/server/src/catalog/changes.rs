@@ -237,7 +237,7 @@ pub(crate) async fn add_launch(
 /// Rejects a version that references an unannounced rate, because its accounts could not accrue interest.
 fn require_rates(line: &ProductLine, version: u32, from: Date, rates: &PostedRates) -> Result<(), Failure> {
     let product = line.version(version).map_err(|error| invalid_product(&error))?;
-    let opening = Opening { on: from, months: None };
+    let opening = Opening { on: from, months: None, carried_minor: 0 };
     let known = match product.kind.interest() {
         Some(interest) => interest.resolve_rates(rates, opening, from, from).map(drop),
         None => product.kind.sources().into_iter().try_for_each(|source| source.on(from, rates).map(drop)),

@@ -65,6 +65,14 @@ pub(crate) fn account(text: &str) -> Result<AccountNumber, Problem> {
     })
 }
 
+/// Validates an account or card number of a legacy system. Its length distinguishes it from the bank's own.
+pub(crate) fn legacy_number(text: &str) -> Result<&str, Problem> {
+    if dujiang_api::import::is_alias(text, 18) {
+        return Ok(text);
+    }
+    Err(Problem::new(BankCode::AccountNumberInvalid, "a legacy number has 6 to 32 digits, and not 18"))
+}
+
 /// The unit that a request was routed to, without access to its data.
 pub(crate) struct Routing(UnitContext);
 

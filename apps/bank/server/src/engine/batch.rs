@@ -129,9 +129,9 @@ impl Batch for PostingEngine {
     }
 }
 
-/// Accounts that exist and could not be locked.
+/// Accounts that exist and could not be locked, or are fenced.
 fn busy(existing: &[Vec<Row>], locked: &mut LockedAccounts) -> Result<HashSet<AccountNumber>, Failure> {
-    let mut busy = HashSet::new();
+    let mut busy: HashSet<_> = locked.fenced().collect();
     for row in existing.iter().flatten() {
         let number = parse_account_number(row.try_get(0)?)?;
         if locked.get(number).is_err() {

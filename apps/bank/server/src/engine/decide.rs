@@ -48,6 +48,7 @@ impl PriorPosting {
             InstructionKind::Payment { from, to } if self.kind == PostingKind::PaymentOut => {
                 (from, Some(to.to_string()))
             }
+            InstructionKind::LegacyTransfer { from, to } if self.kind == PostingKind::TransferOut => (from, Some(to.clone())),
             // The payee's unit may have changed since.
             InstructionKind::Transfer { from, to, .. }
                 if matches!(self.kind, PostingKind::Transfer | PostingKind::TransferOut) =>
@@ -199,7 +200,7 @@ fn post_with_fee(
     let (payer, event) = match instruction.kind {
         InstructionKind::Deposit { to } => (to, FeeEvent::Deposit),
         InstructionKind::Withdrawal { from } => (from, FeeEvent::Withdrawal),
-        InstructionKind::Transfer { from, .. } => (from, FeeEvent::Transfer),
+        InstructionKind::Transfer { from, .. } | InstructionKind::LegacyTransfer { from, .. } => (from, FeeEvent::Transfer),
         InstructionKind::Payment { from, .. } => (from, FeeEvent::TransferOut),
     };
     let posted = build_posting(accounts, instruction, id).and_then(|draft| {
@@ -244,6 +245,11 @@ fn build_posting(
             };
             let draft = NewPosting::new(id, kind, &from.to_string(), amount, &instruction.text);
             Ok(NewPosting { state, to_account: Some(to.to_string()), legs: legs.into(), ..draft })
+        }
+        InstructionKind::LegacyTransfer { from, to } => {
+            let legs = debit_to_internal(accounts, *from, amount, IN_TRANSIT)?;
+            let draft = NewPosting::new(id, PostingKind::TransferOut, &from.to_string(), amount, &instruction.text);
+            Ok(NewPosting { state: PostingState::InTransit, to_account: Some(to.clone()), legs: legs.into(), ..draft })
         }
         InstructionKind::Payment { from, to } => {
             let legs = debit_to_internal(accounts, *from, amount, CLEARING)?;

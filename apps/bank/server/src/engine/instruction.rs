@@ -29,6 +29,8 @@ pub(crate) enum InstructionKind {
         /// Whether the payee's account is in this unit.
         same_unit: bool,
     },
+    /// Transfer to a legacy account or card number, whose owner the gateway determines on delivery.
+    LegacyTransfer { from: AccountNumber, to: String },
     /// Payment to another bank.
     Payment { from: AccountNumber, to: Payee },
 }
@@ -55,6 +57,7 @@ impl PostingInstruction {
             InstructionKind::Deposit { to } => ("deposit", to.to_string(), String::new()),
             InstructionKind::Withdrawal { from } => ("withdrawal", from.to_string(), String::new()),
             InstructionKind::Transfer { from, to, .. } => ("transfer", from.to_string(), to.to_string()),
+            InstructionKind::LegacyTransfer { from, to } => ("transfer", from.to_string(), to.clone()),
             InstructionKind::Payment { from, to } => ("payment", from.to_string(), to.to_string()),
         };
         let minor = amount.minor.to_string();
@@ -69,6 +72,7 @@ impl PostingInstruction {
             InstructionKind::Deposit { to } => to,
             InstructionKind::Withdrawal { from }
             | InstructionKind::Transfer { from, .. }
+            | InstructionKind::LegacyTransfer { from, .. }
             | InstructionKind::Payment { from, .. } => from,
         }
     }
@@ -78,7 +82,7 @@ impl PostingInstruction {
         let (first, second) = match self.kind {
             InstructionKind::Deposit { to } => (to, None),
             InstructionKind::Transfer { from, to, same_unit } => (from, same_unit.then_some(to)),
-            InstructionKind::Withdrawal { from } | InstructionKind::Payment { from, .. } => (from, None),
+            InstructionKind::Withdrawal { from } | InstructionKind::LegacyTransfer { from, .. } | InstructionKind::Payment { from, .. } => (from, None),
         };
         std::iter::once(first).chain(second)
     }

@@ -14,7 +14,7 @@ use crate::common::rows::{currency_of, enum_from_text};
 use crate::policy::principal::Owner;
 
 const FIND_ALL: &str = "
-    SELECT account, customer, member, branch, currency, product, product_version, state, limit_minor, balance_minor
+    SELECT account, customer, member, branch, currency, product, product_version, state, limit_minor, balance_minor, legacy_number
     FROM accounts WHERE account = ANY(ARRAY(SELECT unnest($1::text[])))";
 
 /// The batch handler for account lookups.
@@ -60,6 +60,9 @@ pub(crate) struct Account {
     /// Account number.
     #[schema(example = "000010000000000019")]
     pub(crate) account: String,
+    /// The number of an imported account in the legacy system, which remains valid in request paths.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) legacy_number: Option<String>,
     /// Customer number of the holder.
     pub(crate) customer: String,
     /// Servicing member.
@@ -94,6 +97,7 @@ impl Account {
         let currency = currency_of(row)?;
         Ok(Self {
             account: row.try_get("account")?,
+            legacy_number: row.try_get("legacy_number")?,
             customer: row.try_get("customer")?,
             member: row.try_get("member")?,
             branch: row.try_get("branch")?,

@@ -44,6 +44,8 @@ pub(crate) struct LockedAccount {
     pub(crate) owner: Owner,
     /// See `entries.default_gl`.
     pub(crate) gl_key: Arc<str>,
+    /// Whether its import is not live.
+    pub(crate) is_fenced: bool,
 }
 
 fn parse_status(name: &str) -> Result<Lifecycle, Failure> {
@@ -70,6 +72,7 @@ impl LockedAccount {
             conditions: has_conditions.then(Box::default),
             owner: Owner { customer: row.try_get(8)?, member: row.try_get(10)? },
             gl_key: account_gl_key(row.try_get(9)?)?,
+            is_fenced: row.try_get(11)?,
         })
     }
 
@@ -246,6 +249,7 @@ pub(crate) fn test_account(serial: u64, balance_minor: i64, limit_minor: i64) ->
         conditions: None,
         owner: Owner::default(),
         gl_key: "0001/0001/201101".into(),
+        is_fenced: false,
     }
 }
 

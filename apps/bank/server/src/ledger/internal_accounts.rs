@@ -14,3 +14,5 @@ pub const CASH: &str = "cash";
 pub const IN_TRANSIT: &str = "in_transit";
 /// Internal account for suspense items.
 pub(crate) const SUSPENSE: &str = "suspense";
+/// General ledger key of the balance with the legacy system.
+pub(crate) const LEGACY_SETTLEMENT: &str = "0000/0000/300105";

@@ -5,7 +5,7 @@ use std::collections::HashMap;
 use dujiang_api::Problem;
 use dujiang_bank_domain::parties::state::Block;
 use dujiang_bank_domain::{AccountNumber, BankCode, Money};
-use dujiang_sdk::{BoundStatement, Failure, Transaction};
+use dujiang_sdk::{BoundStatement, Code, Failure, Transaction};
 use jiff::civil::Date;
 use tokio_postgres::Row;
 
@@ -24,7 +24,8 @@ macro_rules! lock {
         concat!(
             "SELECT account, currency, limit_minor, balance_minor, held_minor, state, blocks,
                 product IN (SELECT code FROM products_with_conditions) AS has_conditions,
-                customer, member || '/' || branch || '/' || product AS location, member
+                customer, member || '/' || branch || '/' || product AS location, member,
+                coalesce(state <> 'closed' AND import_id IN (SELECT import_id FROM fenced_imports), false) AS is_fenced
             FROM accounts WHERE account = ANY(ARRAY(SELECT unnest($1::text[]))) ORDER BY account FOR NO KEY UPDATE ",
             $held
         )
@@ -75,8 +76,16 @@ impl LockedAccounts {
             ])
             .await?;
         let (mut accounts, writer) = (Self::from_rows(&accounts)?, PostingWriter::from_rows(&writer)?);
+        if accounts.fenced().next().is_some() {
+            return Err(Failure::not_executed(Code::UnitUnavailable, "the account is being migrated"));
+        }
         accounts.read_restrictions(tx, writer.day()).await?;
         Ok((accounts, writer))
+    }
+
+    /// The accounts that a legacy system owns, or is about to own. Their requests must be retried.
+    pub(crate) fn fenced(&self) -> impl Iterator<Item = AccountNumber> {
+        self.0.values().filter(|account| account.is_fenced).map(|account| account.number)
     }
 
     /// Returns an account, or `account.not_found`.

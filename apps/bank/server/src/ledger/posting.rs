@@ -69,6 +69,10 @@ text_enum! {
         YearEnd = "year_end",
         /// Currency exchange.
         Exchange = "exchange",
+        /// A balance that is taken over from a legacy system, or handed back.
+        Migration = "migration",
+        /// From an account in the legacy system.
+        LegacyCredit = "legacy_credit",
     }
 }
 

@@ -65,6 +65,11 @@ impl Leg {
     pub(crate) fn internal(account: &str, amount: Money) -> Self {
         Self { account: account.to_owned(), amount, balance_after: None, gl: None, default_gl: None }
     }
+
+    /// An entry on a general ledger account without a name of its own.
+    pub(crate) fn general(gl: String, amount: Money) -> Self {
+        Self { gl: Some(gl), ..Self::internal(BANK, amount) }
+    }
 }
 
 /// A posting to write. The database checks that it has at least two legs and that they sum to zero per

@@ -17,6 +17,9 @@ use crate::common::errors::internal_error;
 const CLOCK_SKEW_MAX: SignedDuration = SignedDuration::from_mins(10);
 /// Retry delay after clock skew, which needs an operator.
 const CLOCK_SKEW_RETRY_S: u32 = 60;
+/// End-of-day processing must not run for accounts that a legacy system also processes.
+const OPEN_IMPORT: &str = "SELECT import_id FROM imports WHERE state <> 'live' AND NOT is_unloaded LIMIT 1";
+const IMPORT_RETRY_S: u32 = 5;
 const CLOCK: &str = "SELECT clock_timestamp() AS clock";
 
 fn clocks_agree(one: DateTime, other: DateTime) -> bool {
@@ -62,6 +65,12 @@ impl TransactionBody for CutOff {
             error => internal_error(&error),
         })?;
         write_open(tx, &record).await?;
+        // Only now does the transaction hold the lock that excludes a new import.
+        if let Some(row) = tx.query_opt(OPEN_IMPORT, &[]).await? {
+            let import: &str = row.try_get(0)?;
+            let detail = format!("the import {import} is in progress; wait for its wave, or run `dujiang mainframe discard {import}`");
+            return Err(Failure::Rejected(Problem { retry_after: Some(IMPORT_RETRY_S), ..Problem::new(BankCode::DayRejected, detail) }));
+        }
         Ok(Taken { day, open: record.open() })
     }
 }

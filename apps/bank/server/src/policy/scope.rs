@@ -19,6 +19,9 @@ pub(crate) enum Scope {
     Publish,
     Staff,
     Approve,
+    ImportsRead,
+    ImportsWrite,
+    LegacyCredits,
 }
 
 impl Scope {
@@ -41,6 +44,9 @@ impl Scope {
             Self::Publish => "catalog:publish",
             Self::Staff => "staff:write",
             Self::Approve => "orders:approve",
+            Self::ImportsRead => "imports:read",
+            Self::ImportsWrite => "imports:write",
+            Self::LegacyCredits => "legacy-credits:write",
         }
     }
 
@@ -162,6 +168,12 @@ impl Scope {
                 "POST",
                 "accounts/{account}/orders/{order}/approval" | "accounts/{account}/orders/{order}/rejection",
             ) => Self::Approve,
+            ("GET", "imports/{key}" | "imports/{key}/{import}" | "imports/{key}/{import}/counts")
+            | ("POST", "imports/{key}/{import}/lookup" | "imports/{key}/{import}/totals") => Self::ImportsRead,
+            ("PUT", "imports/{key}/{import}")
+            | ("GET", "imports/{key}/{import}/export")
+            | ("POST", "imports/{key}/{import}/records" | "imports/{key}/{import}/unload") => Self::ImportsWrite,
+            ("POST", "accounts/{account}/legacy-credits") => Self::LegacyCredits,
             _ => return None,
         })
     }

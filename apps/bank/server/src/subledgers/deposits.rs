@@ -34,7 +34,7 @@ use crate::common::rows::{currency_of, parse_account_number};
 /// cached.
 const ROWS: &str = "
     WITH slice AS MATERIALIZED (
-        SELECT account, currency, balance_minor, member, branch, product, product_version, cohort, opened_on
+        SELECT account, currency, balance_minor, member, branch, product, product_version, cohort, opened_on, imported_interest_minor
         FROM accounts
         WHERE account > $1 AND account <= $2 AND opened_on <= $3::date AND state <> 'closed'
         ORDER BY account LIMIT $4
@@ -56,7 +56,7 @@ const ROWS: &str = "
     ), paid_elsewhere AS MATERIALIZED (
         SELECT * FROM payees WHERE account > $1 AND account <= (SELECT max(account) FROM slice)
     )
-    SELECT slice.account, currency, member, branch, product, product_version, cohort, opened_on,
+    SELECT slice.account, currency, member, branch, product, product_version, cohort, opened_on, imported_interest_minor,
         (balance_minor - coalesce(later.minor, 0))::bigint AS balance_minor, backdated.account IS NOT NULL AS backdated,
         until, period, exact_minor, exact_atoms, balance_days::text[] AS balance_days,
         settled_interest_minor, settled_tax_minor, booked_minor, paid_to
@@ -204,6 +204,7 @@ pub(crate) struct DepositAccount {
     version: u32,
     cohort: String,
     opened: Date,
+    carried_minor: i64,
     balance_minor: i64,
     backdated: bool,
     paid_to: Option<String>,
@@ -227,6 +228,7 @@ impl DepositAccount {
             product,
             cohort: row.try_get("cohort")?,
             opened: row.try_get("opened_on")?,
+            carried_minor: row.try_get("imported_interest_minor")?,
             balance_minor: row.try_get("balance_minor")?,
             backdated: row.try_get("backdated")?,
             paid_to: row.try_get("paid_to")?,
@@ -248,7 +250,7 @@ impl DepositAccount {
         DepositRow {
             account_ref: self.end,
             currency: self.currency,
-            opening: Opening { on: self.opened, months: None },
+            opening: Opening { on: self.opened, months: None, carried_minor: self.carried_minor },
             terms,
             balance_minor: self.balance_minor,
             paid_to: None,

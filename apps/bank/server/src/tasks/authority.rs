@@ -150,6 +150,7 @@ impl Task {
                 None => Authority::Duty(Duty::Accounts),
             }),
             Self::Transfer { amount, .. }
+            | Self::LegacyTransfer { amount, .. }
             | Self::Exchange { amount, .. }
             | Self::Payment { amount, .. }
             | Self::TimeDeposit { amount, .. }

@@ -50,6 +50,8 @@ pub(crate) enum Task {
     Withdrawal { from: AccountNumber, amount: Money, text: String, value_day: Option<Date> },
     /// Transfer between accounts of this bank.
     Transfer { from: AccountNumber, to: AccountNumber, amount: Money, text: String, value_day: Option<Date> },
+    /// A transfer to a legacy account or card number.
+    LegacyTransfer { from: AccountNumber, to: String, amount: Money, text: String },
     /// A payment to another bank.
     Payment { from: AccountNumber, to: Payee, amount: Money, text: String },
     /// A time deposit is opened from a current account.
@@ -143,6 +145,7 @@ impl Task {
             InstructionKind::Transfer { from, to, .. } => {
                 Self::Transfer { from, to, amount, text, value_day }
             }
+            InstructionKind::LegacyTransfer { from, to } => Self::LegacyTransfer { from, to, amount, text },
             InstructionKind::Payment { from, to } => Self::Payment { from, to, amount, text },
         }
     }
@@ -155,6 +158,7 @@ impl Task {
             | Self::Loan(DisburseLoan { deposit: account, .. })
             | Self::CreditLine(OpenCreditLine { origin: account, .. })
             | Self::Transfer { from: account, .. }
+            | Self::LegacyTransfer { from: account, .. }
             | Self::Exchange { from: account, .. }
             | Self::Payment { from: account, .. }
             | Self::TimeDeposit { from: account, .. }
@@ -193,7 +197,7 @@ impl Task {
         match self {
             Self::Deposit { .. } => "deposit",
             Self::Withdrawal { .. } => "withdrawal",
-            Self::Transfer { .. } => "transfer",
+            Self::Transfer { .. } | Self::LegacyTransfer { .. } => "transfer",
             Self::Payment { .. } => "payment",
             Self::TimeDeposit { .. } => "time_deposit",
             Self::TimeDepositWithdrawal { .. } => "time_deposit_withdrawal",
@@ -289,6 +293,9 @@ impl Task {
             &Self::Transfer { from, to, amount, ref text, value_day } => {
                 let same_unit = unit.owns(to.slot());
                 post(InstructionKind::Transfer { from, to, same_unit }, amount, text, value_day).await
+            }
+            &Self::LegacyTransfer { from, ref to, amount, ref text } => {
+                post(InstructionKind::LegacyTransfer { from, to: to.clone() }, amount, text, None).await
             }
             &Self::Payment { from, ref to, amount, ref text } => {
                 post(InstructionKind::Payment { from, to: to.clone() }, amount, text, None).await

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use dujiang_api::import::is_alias;
 use uuid::Uuid;
 
 use super::report::{Rule, Violations};
@@ -95,7 +96,8 @@ fn check_out(ledger: &Ledger, id: Uuid, out: &Posting, legs: &Legs<'_>, violatio
     for (other, arrival, posting) in &legs.arrived {
         let payee = posting.entries.iter().find(|entry| entry.account != IN_TRANSIT);
         let same = payee.is_some_and(|entry| {
-            Some(&entry.account) == out.to_account.as_ref()
+            // A legacy number does not reveal its account.
+            out.to_account.as_ref().is_some_and(|to| *to == entry.account || is_alias(to, 18))
                 && entry.amount_minor == out.amount_minor
                 && entry.currency == out.currency
         });

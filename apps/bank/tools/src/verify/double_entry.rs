@@ -70,6 +70,7 @@ fn shape<'a>(ledger: &'a Ledger, posting: &'a Posting) -> Option<Vec<(&'a str, i
             let reversed = ledger.postings.get(&posting.reverses?)?;
             vec![(CLEARING, -amount), (reversed.account.as_str(), amount)]
         }
+        "legacy_credit" => vec![("bank", -amount), (own, amount)],
         "payment_in" => vec![(NOSTRO, -amount), (own, amount)],
         _ => return None,
     })

@@ -164,7 +164,8 @@ pub(super) fn is_house(account: &str) -> bool {
 }
 
 /// Kinds of system-generated postings. The auditor recomputes their amounts; here they only have to balance.
-const SYSTEM_KINDS: [&str; 17] = [
+const SYSTEM_KINDS: [&str; 18] = [
+    "migration",
     "fee",
     "time_deposit",
     "time_deposit_paid",

@@ -21,6 +21,7 @@ mod users;
 mod watch;
 
 pub(crate) use app_reports::ReportCache;
+pub use app_tokens::issue as issue_application_token;
 use dujiang_access::Action;
 pub(crate) use routing::RoutingEvents;
 use utoipa_axum::routes;

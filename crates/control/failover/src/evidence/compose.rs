@@ -119,7 +119,7 @@ fn rules(kind: Kind, events: &[OperationEvent]) -> Vec<Verdict> {
             &[Rule::TargetReady, Rule::OneOperation, Rule::MovesAtOnce, Rule::ServingMinimum, Rule::Capacity]
         }
         Kind::Failover => &[Rule::Flapping, Rule::Capacity],
-        Kind::Drill | Kind::Operation => {
+        Kind::Drill | Kind::Reconciliation | Kind::Operation => {
             return events.iter().flat_map(|event| event.rules.clone()).collect();
         }
     };

@@ -46,7 +46,7 @@ async fn get_evidence(State(app): State<App>, Path(id): Path<String>) -> ApiResu
     envelope.map(Json).ok_or_else(|| ApiError::new(Code::NotFound, format!("report {id:?} was not found")))
 }
 
-/// Submits a drill's report for signing. Requires an operator certificate. The server sets the requester and approvers, and
+/// Submits the report of a drill or a reconciliation for signing. Requires an operator certificate. The server sets the requester and approvers, and
 /// adds the verdicts of the drill's operations; the signature attests only that the rest was submitted as is.
 #[utoipa::path(post, path = "/v1/evidence", tag = "evidence", request_body = Report, responses((status = 201, body = Envelope)))]
 async fn create_evidence(
@@ -55,8 +55,8 @@ async fn create_evidence(
     Operator(requested_by): Operator,
     body::Json(report): body::Json<Report>,
 ) -> ApiResult<(StatusCode, Json<Envelope>)> {
-    if report.kind != Kind::Drill || !report.id.starts_with("drill-") {
-        return Err(ApiError::invalid("only drill reports can be submitted; the server writes all others"));
+    if !matches!((report.kind, report.id.split('-').next()), (Kind::Drill, Some("drill")) | (Kind::Reconciliation, Some("reconciliation"))) {
+        return Err(ApiError::invalid("only drill reports and reconciliations can be submitted; the server writes all others"));
     }
     OperationId::new(&report.id).map_err(|error| ApiError::invalid(format!("id: {error}")))?;
     if report.format != FORMAT {

@@ -6,6 +6,7 @@ use crate::app_report::ReportsSpec;
 use crate::auth::AuthSpec;
 use crate::dns::DnsSpec;
 use crate::hooks::HooksSpec;
+use crate::import::ALIASES_PATH;
 use crate::host::HostSpec;
 use crate::instances::{
     ApplicationStatus, DataCenterInstances, INSTANCES_MAX, InstanceRevision, InstanceSet,
@@ -275,7 +276,7 @@ fn validate_hostnames(application: &Application, others: &ResourceSet, errors: &
 
 fn validate_routes(routes: &[RouteRule], errors: &mut FieldErrors) {
     errors.length("spec.routes", routes.len(), 0..=ROUTES_MAX);
-    for (index, RouteRule { prefix, key, limits }) in routes.iter().enumerate().take(ROUTES_MAX) {
+    for (index, RouteRule { prefix, key, limits, aliases }) in routes.iter().enumerate().take(ROUTES_MAX) {
         let field = |name| format!("spec.routes[{index}].{name}");
         let limits = limits.unwrap_or_default();
         errors.range(&field("limits.timeout_s"), limits.timeout_s.unwrap_or(1), 1..=3_600);
@@ -288,6 +289,15 @@ fn validate_routes(routes: &[RouteRule], errors: &mut FieldErrors) {
                 earlier.prefix
             );
             errors.add(&field("prefix"), message);
+        }
+        if *aliases {
+            let is_numeric = matches!(key, KeySource::Segment { form: KeyForm::Numeric { .. } });
+            let is_lookup = |rule: &RouteRule| rule.prefix == ALIASES_PATH && rule.key == KeySource::Segment { form: KeyForm::Hash };
+            errors.require(
+                is_numeric && routes.iter().any(is_lookup),
+                &field("aliases"),
+                format!("requires a numeric key in the path, and a route {ALIASES_PATH} with a hashed key"),
+            );
         }
         if let KeySource::Header { name, .. } = key
             && (name.is_empty() || !name.bytes().all(|byte| matches!(byte, b'a'..=b'z' | b'0'..=b'9' | b'-')))

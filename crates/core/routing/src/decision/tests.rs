@@ -16,7 +16,7 @@ fn host(name: &str) -> HostId {
 }
 
 fn rule(prefix: &str, key: KeySource) -> RouteRule {
-    RouteRule { prefix: prefix.to_owned(), key, limits: None }
+    RouteRule { prefix: prefix.to_owned(), key, limits: None, aliases: false }
 }
 
 fn unit(name: &str, home: &str, mode: Mode, slots: &str) -> UnitRoute {
@@ -55,7 +55,7 @@ fn table() -> RoutingTable {
         data_centers: [].into(),
         dns: None,
         revoked: [].into(),
-        backends: vec![BackendRoute {
+        backends: vec![BackendRoute { legacy_of: None,
             address: "10.9.0.7:80".parse().unwrap(),
             prefixes: ["/legacy/", "/v1/orders/7"].map(str::to_owned).into(),
         }],

@@ -54,7 +54,7 @@ fn row(
     DepositRow {
         account_ref: test_account(1, "qingshen", "1"),
         currency: Currency::CNY,
-        opening: Opening { on: opened, months: None },
+        opening: Opening { on: opened, months: None, carried_minor: 0 },
         terms,
         balance_minor,
         paid_to: None,

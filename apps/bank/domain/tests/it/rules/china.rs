@@ -54,7 +54,7 @@ fn run(
     movements: &[(Date, i64)],
     until: Date,
 ) -> Result<ReplayResult, RuleError> {
-    let opening = Opening { on: movements[0].0, months: None };
+    let opening = Opening { on: movements[0].0, months: None, carried_minor: 0 };
     let movements: Vec<_> =
         movements.iter().map(|&(value_date, minor)| Movement { value_date, minor }).collect();
     replay(&movements, opening, Currency::CNY, until, &Timeline::always(terms), posted)
@@ -133,7 +133,7 @@ fn closure_excludes_closing_day() {
         let movements = [(date(2024, 3, 21), 10_000_000)];
         let mut replayed = run(&terms, &posted, &movements, date(2024, 5, 10)).unwrap();
         let on = date(2024, 5, 10);
-        let opening = Opening { on: movements[0].0, months: None };
+        let opening = Opening { on: movements[0].0, months: None, carried_minor: 0 };
         let resolved = terms.resolve_rates(&posted, opening, opening.on, on).unwrap();
         let closed = replayed.accrual.close(on, &resolved).unwrap();
         // 50 days of 100,000 yuan.
@@ -174,7 +174,7 @@ fn applies_balance_tiers() {
     let one_day = |rule: RateRule, minor: i64| {
         let terms = InterestTerms { rate: rule, fixing: Fixing::EachDay, ..personal() };
         let day = date(2024, 4, 1);
-        let opening = Opening { on: day, months: None };
+        let opening = Opening { on: day, months: None, carried_minor: 0 };
         let resolved = terms.resolve_rates(&PostedRates::default(), opening, day, day).unwrap();
         let mut accrual = Accrual::start(day, Currency::CNY);
         accrual.advance(date(2024, 4, 2), Money::new(minor, Currency::CNY), &resolved).unwrap();
@@ -205,7 +205,7 @@ fn applies_term_tiers_at_opening_rate() {
     let earned = |months| {
         let (opened, until) = (date(2024, 7, 1), date(2024, 8, 6));
         let resolved =
-            terms.resolve_rates(&posted, Opening { on: opened, months: Some(months) }, opened, until)?;
+            terms.resolve_rates(&posted, Opening { on: opened, months: Some(months), carried_minor: 0 }, opened, until)?;
         let mut accrual = Accrual::start(opened, Currency::CNY);
         accrual.advance(until, Money::new(10_000_000, Currency::CNY), &resolved)?;
         accrual.value(until, &resolved)?.rounded()
@@ -229,7 +229,7 @@ fn negative_interest_is_untaxed() {
 fn errors_leave_accrual_unchanged() {
     let terms = corporate();
     let day = date(2024, 4, 1);
-    let opening = Opening { on: day, months: None };
+    let opening = Opening { on: day, months: None, carried_minor: 0 };
     let posted = posted(&[(date(2024, 4, 3), "0.36%")]);
     assert!(matches!(terms.resolve_rates(&posted, opening, day, day), Err(RuleError::NoValue { .. })));
     let resolved = terms.resolve_rates(&posted, opening, date(2024, 4, 3), date(2024, 4, 5)).unwrap();

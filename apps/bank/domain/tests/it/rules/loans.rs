@@ -163,7 +163,7 @@ fn revolving_credit_accrues_daily() {
         tax: None,
         overdraft: None,
     };
-    let opening = Opening { on: date(2024, 3, 11), months: None };
+    let opening = Opening { on: date(2024, 3, 11), months: None, carried_minor: 0 };
     let resolved =
         terms.resolve_rates(&PostedRates::default(), opening, opening.on, date(2024, 3, 21)).unwrap();
     let mut accrual = Accrual::start(opening.on, Currency::CNY);

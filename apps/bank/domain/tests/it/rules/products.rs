@@ -192,7 +192,7 @@ fn agreement(opened: Date, version: u32) -> Agreement {
 
 fn settlements(line: &ProductLine, agreement: &Agreement, until: Date) -> ReplayResult {
     let terms = line.interest(agreement, until).unwrap().unwrap();
-    let opening = Opening { on: agreement.opened, months: None };
+    let opening = Opening { on: agreement.opened, months: None, carried_minor: 0 };
     let movements = [Movement { value_date: agreement.opened, minor: 100_000_000 }];
     replay(&movements, opening, Currency::CNY, until, &terms, &PostedRates::default()).unwrap()
 }
@@ -368,7 +368,7 @@ fn tier_change_requires_period_boundary() {
     posted.publish("tax_on_savings", opened, "0%".parse().unwrap()).unwrap();
     let account = agreement(opened, 1);
     let terms = line.interest(&account, date(2024, 9, 21)).unwrap().unwrap();
-    let opening = Opening { on: opened, months: None };
+    let opening = Opening { on: opened, months: None, carried_minor: 0 };
     let movements = [Movement { value_date: opened, minor: 36_000_000 }];
     let replayed = replay(&movements, opening, Currency::CNY, date(2024, 9, 21), &terms, &posted).unwrap();
     // 92 days of 50,000 yuan at 0.05 % and 310,000 at 0.15 %: (2500 + 46,500) · 92 / 360.

@@ -158,7 +158,7 @@ fn terms(case: &Case) -> (InterestTerms, PostedRates) {
 }
 
 fn opening() -> Opening {
-    Opening { on: OPENED, months: None }
+    Opening { on: OPENED, months: None, carried_minor: 0 }
 }
 
 /// Flat-rate terms without periodic settlement.

@@ -170,6 +170,7 @@ impl TransactionBody for OpenAccount {
         }
         let account = Account {
             account: number,
+            legacy_number: None,
             customer: customer.clone(),
             member: member.clone(),
             branch: branch.clone(),

@@ -5,9 +5,10 @@ use dujiang_sdk::{Code, Failure, Message, MessageOutcome, Transaction};
 use uuid::Uuid;
 
 use super::returns;
+use crate::common::errors::internal_error;
 use crate::common::input;
 use crate::engine::instruction::{CREDIT_MESSAGE, CreditMessage};
-use crate::ledger::internal_accounts::IN_TRANSIT;
+use crate::ledger::internal_accounts::{BANK, IN_TRANSIT, LEGACY_SETTLEMENT};
 use crate::ledger::locking::LockedAccounts;
 use crate::ledger::posting::{PostingKind, PostingState};
 use crate::ledger::usage::read_conditions;
@@ -51,9 +52,26 @@ pub(crate) async fn settle(
     }
     match outcome {
         MessageOutcome::Applied => tx.query(COMPLETE, &[&message.id]).await.map(drop),
+        MessageOutcome::External => {
+            post_legacy_arrival(tx, message).await?;
+            tx.query(COMPLETE, &[&message.id]).await.map(drop)
+        }
         MessageOutcome::Rejected { code, .. } => {
             returns::post_return(tx, message.id).await?;
             tx.query(REVERSE, &[&message.id, &code.as_str()]).await.map(drop)
         }
     }
+}
+
+/// Books the receiving side of a transfer that the legacy system has credited.
+async fn post_legacy_arrival(tx: &Transaction, message: &Message) -> Result<(), Failure> {
+    let CreditMessage { amount, text, .. } =
+        serde_json::from_value(message.payload.clone()).map_err(|error| internal_error(&error))?;
+    let draft = NewPosting::new(Uuid::now_v7(), PostingKind::TransferIn, BANK, amount, &text);
+    let legs = vec![
+        Leg::internal(IN_TRANSIT, Money::new(-amount.minor, amount.currency)),
+        Leg::general(LEGACY_SETTLEMENT.to_owned(), amount),
+    ];
+    let (_, mut writer) = LockedAccounts::lock(tx, &[], 2).await?;
+    writer.post(tx, vec![NewPosting { peer: Some(message.id), legs, ..draft }]).await
 }

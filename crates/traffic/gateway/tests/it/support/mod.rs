@@ -48,17 +48,17 @@ pub(crate) fn table(version: u64, instances: &[SocketAddr]) -> RoutingTable {
     let header = |prefix: &str, name: &str| RouteRule {
         prefix: prefix.to_owned(),
         key: KeySource::Header { name: name.to_owned(), form: KeyForm::Hash },
-        limits: None,
+        limits: None, aliases: false,
     };
     let segment = |prefix: &str, form| RouteRule {
         prefix: prefix.to_owned(),
         key: KeySource::Segment { form },
-        limits: None,
+        limits: None, aliases: false,
     };
     let routes = vec![
         segment("/customers/", KeyForm::Hash),
         segment("/orders/", KeyForm::Numeric { length: 18, check_digit: Some(CheckDigit::Iso7064Mod11_10) }),
-        RouteRule { prefix: "/open/".to_owned(), key: KeySource::None, limits: None },
+        RouteRule { prefix: "/open/".to_owned(), key: KeySource::None, limits: None, aliases: false },
         header("/", "x-customer"),
     ];
     let route = |name: &str, slots: &str| UnitRoute {

@@ -548,7 +548,7 @@ impl World {
         DepositRow {
             account_ref: deposit.account_ref.clone(),
             currency: Currency::CNY,
-            opening: Opening { on: deposit.opened, months: Some(6) },
+            opening: Opening { on: deposit.opened, months: Some(6), carried_minor: 0 },
             terms,
             balance_minor,
             paid_to: deposit.paid_to.clone(),

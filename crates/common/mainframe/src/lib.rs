@@ -22,6 +22,6 @@ mod stream;
 pub use code_page::{CCSIDS, CodePage};
 pub use codec::{Codec, CodecOptions, FieldError};
 pub use framing::{Framing, RecordFormat};
-pub use layout::{Layout, LayoutRow};
+pub use layout::{Layout, LayoutRow, find_member};
 pub use source::CopybookError;
-pub use stream::{DecodeObserver, OutputFormat, Reject, StreamError, Totals, decode, encode};
+pub use stream::{DecodeObserver, OutputFormat, Reject, StreamError, Totals, decode, encode, for_each_record};

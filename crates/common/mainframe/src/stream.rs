@@ -57,6 +57,21 @@ pub struct Reject {
     pub record_bytes: String,
 }
 
+impl Reject {
+    /// `end` is the file offset after the record.
+    fn new(number: u64, record: &[u8], end: u64, FieldError { field, range, reason }: FieldError) -> Self {
+        Self {
+            record: number,
+            field,
+            offset: range.start,
+            file_offset: end - record.len() as u64 + range.start as u64,
+            bytes: HEXUPPER.encode(record.get(range.start..range.end.min(record.len())).unwrap_or_default()),
+            reason,
+            record_bytes: HEXUPPER.encode(record),
+        }
+    }
+}
+
 /// The records that were read are those that were written plus those that were rejected.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct Totals {
@@ -142,21 +157,10 @@ pub fn decode(
             other => break other,
         }
         let start = out.len();
-        if let Err(FieldError { field, range, reason }) =
-            decoder.decode(&record, framing.fixed_length().is_none(), &mut out)
-        {
+        if let Err(error) = decoder.decode(&record, framing.fixed_length().is_none(), &mut out) {
             out.truncate(start);
             totals.rejected += 1;
-            observer.reject(Reject {
-                record: totals.written + totals.rejected,
-                field,
-                offset: range.start,
-                file_offset: reader.position - record.len() as u64 + range.start as u64,
-                bytes: HEXUPPER
-                    .encode(record.get(range.start..range.end.min(record.len())).unwrap_or_default()),
-                reason,
-                record_bytes: HEXUPPER.encode(&record),
-            })?;
+            observer.reject(Reject::new(totals.written + totals.rejected, &record, reader.position, error))?;
             observer.progress(totals);
             continue;
         }
@@ -185,6 +189,29 @@ pub fn decode(
     output.write_all(&out)?;
     output.flush()?;
     Ok(ending.map(|_| totals)?)
+}
+
+/// Passes each record's number, counted from 1, and its JSON object or reject to `visit`, whose error ends the reading.
+pub fn for_each_record(
+    (codec, framing): (&Codec, Framing),
+    input: impl BufRead,
+    mut visit: impl FnMut(u64, Result<Value, Reject>) -> io::Result<()>,
+) -> Result<(), StreamError> {
+    check_length(codec, framing)?;
+    let (mut reader, mut decoder) = (RecordReader::new(input, framing, codec.record_length()), Decoder::new(codec));
+    let (mut record, mut json, mut number) = (Vec::new(), Vec::new(), 0);
+    while reader.next(&mut record)? {
+        number += 1;
+        json.clear();
+        visit(
+            number,
+            match decoder.decode(&record, framing.fixed_length().is_none(), &mut json) {
+                Ok(()) => Ok(serde_json::from_slice(&json).map_err(io::Error::other)?),
+                Err(error) => Err(Reject::new(number, &record, reader.position, error)),
+            },
+        )?;
+    }
+    Ok(())
 }
 
 /// Encodes JSON lines. The first invalid line ends the conversion, because a partial file must not reach a mainframe.

@@ -1,0 +1,207 @@
+//! Imports current accounts, time deposits and loans with their balances and accrued interest.
+
+use std::collections::{HashMap, HashSet};
+
+use dujiang_api::import::{BatchResult, Fields};
+use dujiang_bank_domain::rules::product::ProductKind;
+use dujiang_bank_domain::{AccountNumber, Money};
+use dujiang_sdk::{Failure, Transaction};
+use jiff::civil::Date;
+
+use super::contracts::{self, Contract};
+use super::general_ledger::{members, place};
+use super::position::{Booking, MIGRATION, Position, StoredAccount, post};
+use super::record::{Parsed, Record, Records, accepted, column};
+use crate::catalog::products::Catalog;
+use crate::common::business_day::open_day;
+use crate::ledger::account::BANK_MANAGED;
+
+const COMMON: &[&str] = &["number", "customer", "member", "branch", "product", "currency", "balance", "accrued_interest", "state"];
+
+const CUSTOMERS: &str = "
+    SELECT wanted FROM unnest($1::text[]) AS wanted
+    WHERE NOT EXISTS (SELECT FROM customers WHERE customer = wanted AND import_id IS NOT NULL OFFSET 0)";
+/// Without an opening event, because the account is not new to its customer.
+const INSERT: &str = "
+    INSERT INTO accounts (account, customer, legacy_number, member, branch, product, currency, product_version, limit_minor,
+        imported_interest_minor, state, blocks, import_id, opened_on, opening_event)
+    SELECT *, $12::smallint, $13::text, $14::date, NULL FROM unnest($1::text[], $2::text[], $3::text[], $4::text[], $5::text[],
+        $6::text[], $7::text[], $8::integer[], $9::bigint[], $10::bigint[], $11::text[]) ORDER BY 1";
+const LOWER_LIMITS: &str = "
+    UPDATE accounts SET limit_minor = new.limit_minor FROM unnest($1::text[], $2::bigint[]) AS new (account, limit_minor)
+    WHERE accounts.account = new.account AND accounts.account = ANY($1) AND new.limit_minor < accounts.limit_minor";
+/// A loan's limit stays at its highest principal.
+const UPDATE: &str = "
+    UPDATE accounts SET limit_minor = CASE WHEN blocks & 3 = 3 THEN accounts.limit_minor ELSE new.limit_minor END,
+        imported_interest_minor = new.interest, state = new.state
+    FROM unnest($1::text[], $2::bigint[], $3::bigint[], $4::text[]) AS new (account, limit_minor, interest, state)
+    WHERE accounts.account = new.account AND accounts.account = ANY($1)";
+/// Ends the holds and contracts of accounts that are about to be closed.
+pub(super) const END_CONTRACTS: &str = "
+    WITH released AS (UPDATE holds SET state = 'released' WHERE account = ANY($1) AND state = 'open'),
+        overdrafts AS (DELETE FROM overdrafts WHERE account = ANY($1))
+    INSERT INTO time_deposits (account, since) SELECT DISTINCT account, $2::date FROM time_deposits WHERE account = ANY($1)
+    ON CONFLICT (account, since) DO UPDATE SET contract = NULL";
+
+struct ImportedAccount<'a> {
+    number: AccountNumber,
+    name: String,
+    legacy_number: &'a str,
+    customer: &'a str,
+    booking: Booking,
+    version: i32,
+    limit_minor: i64,
+    state: &'a str,
+    position: Position,
+    /// With the linked current account.
+    contract: Option<(AccountNumber, Contract)>,
+}
+
+/// What a batch is validated against.
+struct Reference {
+    catalog: Catalog,
+    members: HashSet<String>,
+    today: Date,
+}
+
+fn parse<'a>(records: &Records<'_>, record: Record<'a>, Reference { catalog, members, today }: &Reference) -> Parsed<ImportedAccount<'a>> {
+    record.allow(&[COMMON, match records.kind {
+        "account" => &["overdraft_limit"],
+        "time-deposit" => &["linked_account", "rate", "term_start", "months", "renews"],
+        _ => &["linked_account", "rate", "period_start", "instalments", "method"],
+    }])?;
+    let ((member, branch), code, currency) = (place(record, members)?, record.text("product")?, record.currency()?);
+    let line = catalog.line(code).map_err(|_| "product: is not in the catalog; launch it first")?;
+    let (version, product) = line.on_offer(member, "", *today).map_err(|_| "product: is not on offer to the member")?;
+    let is_suitable = match &product.kind {
+        ProductKind::Current { interest } => records.kind == "account" && interest.compounds,
+        ProductKind::FixedTerm { .. } => records.kind == "time-deposit",
+        ProductKind::TermLoan(_) => records.kind == "loan",
+        _ => false,
+    };
+    if !is_suitable || product.currency != currency {
+        return Err(format!("product: is not a product for a record of type {} in this currency", records.kind));
+    }
+    record.text("balance")?;
+    let mut position = Position { balance: record.minor("balance")?, accrued: record.minor("accrued_interest")?, ..Position::default() };
+    let state = record.text_or("state", "active")?;
+    if !matches!(state, "active" | "dormant" | "closed") || state == "closed" && position != Position::default() {
+        return Err("state: must be active or dormant, or closed without balance and interest".to_owned());
+    }
+    let limit_minor = if records.kind == "loan" { position.balance } else { -record.minor("overdraft_limit")? };
+    if limit_minor > 0 || position.balance < limit_minor {
+        return Err("balance: is below the overdraft limit, or has the wrong sign".to_owned());
+    }
+    let mut contract = None;
+    if records.kind != "account" && state != "closed" {
+        let terms = Contract::parse(record, &product.kind, Money::new(position.balance, currency), (catalog, *today))?;
+        if let Contract::Deposit { deposit, .. } = &terms {
+            position.adjustment = contracts::accrued(deposit, *today)? - position.accrued;
+        }
+        contract = Some((record.account(records.import, "linked_account")?, terms));
+    }
+    let number = record.account(records.import, "number")?;
+    Ok(ImportedAccount {
+        number,
+        name: number.to_string(),
+        legacy_number: record.number("number")?,
+        customer: record.customer()?,
+        booking: Booking { member: member.to_owned(), branch: branch.to_owned(), product: code.to_owned(), currency },
+        version: i32::try_from(version).map_err(|error| error.to_string())?,
+        limit_minor,
+        state,
+        position,
+        contract,
+    })
+}
+
+/// Checks an account against its stored version and its linked account.
+fn check(account: &ImportedAccount<'_>, stored: &HashMap<String, StoredAccount>) -> Parsed<()> {
+    let is_closed = |stored: &StoredAccount| stored.row.try_get("state").is_ok_and(|state: &str| state == "closed");
+    if let Some(old) = stored.get(&account.name) {
+        if old.row.try_get("legacy_number").ok() != Some(account.legacy_number) {
+            return Err("number: collides with another account; repeat the import under another name".to_owned());
+        }
+        if old.booking != account.booking || is_closed(old) && account.state != "closed" {
+            return Err("number: its member, branch, product or currency changed, or it was reopened; start a new import".to_owned());
+        }
+    }
+    let Some((linked, _)) = &account.contract else { return Ok(()) };
+    let is_suitable = |linked: &StoredAccount| {
+        let is_current = linked.row.try_get("is_managed").is_ok_and(|is_managed: bool| !is_managed);
+        is_current && !is_closed(linked) && (&linked.booking.member, linked.booking.currency) == (&account.booking.member, account.booking.currency)
+    };
+    if stored.get(&linked.to_string()).is_some_and(is_suitable) {
+        return Ok(());
+    }
+    Err("linked_account: must be an open current account of the same customer, member and currency".to_owned())
+}
+
+pub(super) async fn load(tx: &Transaction, records: &Records<'_>, result: &mut BatchResult) -> Result<(), Failure> {
+    let reference = Reference { catalog: Catalog::read(tx).await?, members: members(tx).await?, today: open_day(tx).await? };
+    let rows = accepted(records.indexed(), result, |record| parse(records, record, &reference));
+    if records.dry_run {
+        return Ok(());
+    }
+    let linked = rows.iter().filter_map(|(_, account)| Some(account.contract.as_ref()?.0.to_string()));
+    let stored = StoredAccount::read(tx, &[column(&rows, |it| it.name.clone()), linked.collect()].concat()).await?;
+    let missing = tx.query(CUSTOMERS, &[&column(&rows, |it| it.customer)]).await?;
+    let missing = missing.iter().map(|row| row.try_get(0)).collect::<Result<HashSet<&str>, _>>()?;
+    let rows = accepted(rows, result, |account| {
+        if missing.contains(account.customer) {
+            return Err("customer: was not imported".to_owned());
+        }
+        check(&account, &stored).map(|()| account)
+    });
+    let mut postings = Vec::with_capacity(rows.len());
+    for (_, account) in &rows {
+        let old = stored.get(&account.name).map(|old| old.position).unwrap_or_default();
+        postings.extend(account.booking.postings((records.import, MIGRATION), &account.name, (old, account.position))?);
+    }
+    let (existing, new): (Vec<_>, Vec<_>) = rows.into_iter().partition(|(_, account)| stored.contains_key(&account.name));
+    insert(tx, records, reference.today, &new).await?;
+    if existing.is_empty() {
+        post(tx, postings).await?;
+    } else {
+        // The balance must stay above the limit at every statement.
+        let (names, limits) = (column(&existing, |it| &it.name), column(&existing, |it| it.limit_minor));
+        tx.query(LOWER_LIMITS, &[&names, &limits]).await?;
+        post(tx, postings).await?;
+        let closed: Vec<&str> = existing.iter().filter(|(_, it)| it.state == "closed").map(|(_, it)| it.name.as_str()).collect();
+        tx.query(END_CONTRACTS, &[&closed, &reference.today]).await?;
+        tx.query(UPDATE, &[&names, &limits, &column(&existing, |it| it.position.accrued), &column(&existing, |it| it.state)]).await?;
+    }
+    let with_contract = new.iter().chain(&existing).filter_map(|(_, it)| it.contract.as_ref().map(|(linked, terms)| (it.number, *linked, terms)));
+    contracts::write(tx, reference.today, &with_contract.collect::<Vec<_>>()).await
+}
+
+async fn insert(tx: &Transaction, records: &Records<'_>, today: Date, new: &[(usize, ImportedAccount<'_>)]) -> Result<(), Failure> {
+    let blocks = if records.kind == "account" { 0 } else { BANK_MANAGED };
+    tx.query(
+        INSERT,
+        &[
+            &column(new, |it| &it.name),
+            &column(new, |it| it.customer),
+            &column(new, |it| it.legacy_number),
+            &column(new, |it| &it.booking.member),
+            &column(new, |it| &it.booking.branch),
+            &column(new, |it| &it.booking.product),
+            &column(new, |it| it.booking.currency.code()),
+            &column(new, |it| it.version),
+            &column(new, |it| it.limit_minor),
+            &column(new, |it| it.position.accrued),
+            &column(new, |it| it.state),
+            &blocks,
+            &records.import,
+            &today,
+        ],
+    )
+    .await
+    .map(drop)
+}
+
+pub(super) async fn lookup(tx: &Transaction, records: &Records<'_>) -> Result<Vec<Option<Fields>>, Failure> {
+    let numbers = records.keys(|record| record.account(records.import, "number"));
+    let stored = StoredAccount::read(tx, &numbers).await?;
+    numbers.iter().map(|number| stored.get(number).map(StoredAccount::describe).transpose()).collect()
+}

@@ -1,0 +1,44 @@
+//! Imports customers, by name only.
+
+use dujiang_api::import::{BatchResult, Fields};
+use dujiang_sdk::{Failure, Transaction};
+
+use super::record::{Record, Records, accepted, column, fields};
+
+/// A customer of several credit unions arrives in several imports. Any other holder of the number is another person.
+const CONFLICTS: &str = "
+    SELECT customer FROM unnest($1::text[], $2::text[]) AS new (customer, name) CROSS JOIN LATERAL (
+        SELECT FROM customers WHERE customer = new.customer AND (import_id IS NULL OR state IS NOT NULL AND name <> new.name) OFFSET 0
+    ) AS existing";
+const UPSERT: &str = "
+    INSERT INTO customers (customer, name, import_id) SELECT *, $3::text FROM unnest($1::text[], $2::text[])
+    ON CONFLICT (customer) DO UPDATE SET name = excluded.name, import_id = excluded.import_id
+    WHERE customers.import_id IS NOT NULL AND (customers.name, customers.import_id) <> (excluded.name, excluded.import_id)";
+const NAMES: &str = "
+    SELECT (SELECT name FROM customers WHERE customer = wanted AND import_id IS NOT NULL)
+    FROM unnest($1::text[]) WITH ORDINALITY AS keys (wanted, place) ORDER BY place";
+
+pub(super) async fn load(tx: &Transaction, records: &Records<'_>, result: &mut BatchResult) -> Result<(), Failure> {
+    let rows = accepted(records.indexed(), result, |record| {
+        record.allow(&[&["customer", "name"]])?;
+        Ok((record.customer()?, record.text("name")?))
+    });
+    let conflicts = tx.query(CONFLICTS, &[&column(&rows, |row| row.0), &column(&rows, |row| row.1)]).await?;
+    let conflicts = conflicts.iter().map(|row| row.try_get(0)).collect::<Result<Vec<&str>, _>>()?;
+    let rows = accepted(rows, result, |row| {
+        if conflicts.contains(&row.0) { Err("customer: the number belongs to an existing customer".to_owned()) } else { Ok(row) }
+    });
+    if !records.dry_run {
+        tx.query(UPSERT, &[&column(&rows, |row| row.0), &column(&rows, |row| row.1), &records.import]).await?;
+    }
+    Ok(())
+}
+
+pub(super) async fn lookup(tx: &Transaction, records: &Records<'_>) -> Result<Vec<Option<Fields>>, Failure> {
+    let customers = records.keys(Record::customer);
+    let rows = tx.query(NAMES, &[&customers]).await?;
+    let found = rows.iter().zip(customers).map(|(row, customer)| {
+        Ok(row.try_get::<_, Option<String>>(0)?.map(|name| fields([("customer", customer), ("name", name)])))
+    });
+    found.collect()
+}

@@ -1,0 +1,121 @@
+//! Hands an import's accounts back to the legacy system: exports their postings, then empties and closes them.
+
+use dujiang_api::import::{ExportPage, ImportState};
+use dujiang_api::protocol::client_key;
+use dujiang_sdk::{Failure, Transaction};
+use jiff::civil::Date;
+use uuid::Uuid;
+
+use super::accounts::END_CONTRACTS;
+use super::general_ledger;
+use super::position::{MIGRATION, Position, StoredAccount, post};
+use super::record::{decimal, fields};
+use crate::common::business_day::open_day;
+use crate::common::rows::currency_of;
+
+/// General ledger code of the balance with the legacy system.
+const SETTLEMENT: &str = "300105";
+/// Accounts per request.
+const PAGE: i64 = 1_000;
+
+/// Transfers, recalls and interbank payments that can still credit an account.
+const PENDING: &str = "
+    SELECT count(*) FROM (
+        SELECT message AS posting FROM dujiang_outbox WHERE state = 'pending'
+        UNION ALL SELECT posting FROM recalls WHERE state = 'pending'
+        UNION ALL SELECT posting FROM payments_out WHERE next_attempt IS NOT NULL
+    ) AS open
+    WHERE (SELECT import_id FROM postings JOIN accounts USING (account) WHERE postings.posting = open.posting) = $1";
+const BLOCKERS: &str = "
+    SELECT format('%s (%s, such as account %s)', reason, count(*), min(legacy_number)) FROM (
+        SELECT 'holds were placed' AS reason, account FROM holds WHERE state = 'open' AND placing_event IS NOT NULL
+        UNION ALL SELECT 'blocks were placed', account FROM account_blocks WHERE lifted_at IS NULL
+        UNION ALL SELECT 'fees or interest are owed', account FROM receivables WHERE open_minor > 0
+        UNION ALL SELECT 'funds are in suspense', account FROM suspense WHERE ended_by IS NULL
+        UNION ALL SELECT 'penalty interest has accrued', account FROM loan_state WHERE booked_penalty_minor <> penalty_paid_minor
+        UNION ALL SELECT 'newer deposits or loans depend on imported accounts', linked FROM (
+            SELECT account, paid_to AS linked FROM payees UNION ALL SELECT account, repaid_from FROM loan_agreements
+        ) AS links JOIN accounts USING (account) WHERE import_id IS NULL AND state <> 'closed'
+    ) AS changes JOIN accounts USING (account) WHERE import_id = $1 GROUP BY reason";
+const ACCOUNTS: &str = "SELECT account FROM accounts WHERE import_id = $1 AND account > $2 ORDER BY account LIMIT $3";
+/// A key belongs to the account that its request named. That of a transfer's credit is the message's ID.
+const ENTRIES: &str = "
+    SELECT posting, legacy_number, kind, sum(entries.amount_minor)::bigint AS amount_minor, entries.currency, postings.booking_day, text,
+        CASE WHEN postings.account = entries.account THEN coalesce(peer_posting::text, idempotency_key) END AS key
+    FROM accounts JOIN entries USING (account) JOIN postings USING (posting)
+    WHERE accounts.account = ANY($1) AND entries.account = ANY($1) AND kind <> 'migration'
+    GROUP BY entries.account, legacy_number, postings.posting, entries.currency ORDER BY entries.account, min(entry)";
+const PROGRESS: &str = "SELECT unloaded_through, is_unloaded FROM imports WHERE import_id = $1";
+const CLOSE: &str = "UPDATE accounts SET state = 'closed' WHERE account = ANY($1) AND state <> 'closed'";
+const ADVANCE: &str = "UPDATE imports SET unloaded_through = $2, is_unloaded = $3 WHERE import_id = $1";
+
+/// The number of operations whose outcome is open, and the changes that the export cannot express.
+pub(super) async fn obstacles(tx: &Transaction, import: &str) -> Result<(u64, Vec<String>), Failure> {
+    let pending: i64 = tx.query_one(PENDING, &[&import]).await?.try_get(0)?;
+    let blockers = tx.query(BLOCKERS, &[&import]).await?.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?;
+    Ok((pending.unsigned_abs(), blockers))
+}
+
+async fn page(tx: &Transaction, import: &str, after: &str) -> Result<Vec<String>, Failure> {
+    Ok(tx.query(ACCOUNTS, &[&import, &after, &PAGE]).await?.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?)
+}
+
+/// The postings of a page of accounts. Once a day has closed, a record of the kind `accrual` states each one's accrued interest.
+pub(crate) async fn export(tx: &Transaction, import: &str, after: &str) -> Result<ExportPage, Failure> {
+    let (accounts, mut records) = (page(tx, import, after).await?, Vec::new());
+    for row in tx.query(ENTRIES, &[&accounts]).await? {
+        let (posting, number): (Uuid, String) = (row.try_get("posting")?, row.try_get("legacy_number")?);
+        records.push(fields([
+            ("id", format!("{}-{number}", posting.simple())),
+            ("number", number),
+            ("kind", row.try_get("kind")?),
+            ("amount", decimal(row.try_get("amount_minor")?, currency_of(&row)?)),
+            ("currency", row.try_get("currency")?),
+            ("booking_day", row.try_get::<_, Date>("booking_day")?.to_string()),
+            ("key", client_key(row.try_get::<_, Option<&str>>("key")?.unwrap_or_default()).to_owned()),
+            ("text", row.try_get("text")?),
+        ]));
+    }
+    for (name, StoredAccount { row, position, booking, .. }) in StoredAccount::read(tx, &accounts).await? {
+        let today: Date = row.try_get("day")?;
+        if row.try_get::<_, Date>("opened_on")? < today {
+            let amount = decimal(position.accrued, booking.currency);
+            records.push(fields([
+                ("id", format!("{name}-{today}-{amount}")),
+                ("number", row.try_get("legacy_number")?),
+                ("kind", "accrual".to_owned()),
+                ("amount", amount),
+                ("currency", booking.currency.to_string()),
+                ("booking_day", today.to_string()),
+                ("key", String::new()),
+                ("text", String::new()),
+            ]));
+        }
+    }
+    Ok(ExportPage { records, next: accounts.last().cloned() })
+}
+
+/// Empties and closes a page of accounts, and returns whether more remain. Their entries are kept.
+///
+/// A discarded import is reversed against the migration account. The balances of a returned one, which have changed since,
+/// are settled with the legacy system.
+pub(crate) async fn unload(tx: &Transaction, import: &str, state: ImportState) -> Result<bool, Failure> {
+    let progress = tx.query_one(PROGRESS, &[&import]).await?;
+    if progress.try_get("is_unloaded")? {
+        return Ok(false);
+    }
+    let counter = if state == ImportState::Returned { SETTLEMENT } else { MIGRATION };
+    let accounts = page(tx, import, progress.try_get("unloaded_through")?).await?;
+    let mut postings = Vec::new();
+    for (name, account) in StoredAccount::read(tx, &accounts).await? {
+        postings.extend(account.booking.postings((import, counter), &name, (account.position, Position::default()))?);
+    }
+    post(tx, postings).await?;
+    tx.query(END_CONTRACTS, &[&accounts, &open_day(tx).await?]).await?;
+    tx.query(CLOSE, &[&accounts]).await?;
+    if accounts.is_empty() {
+        general_ledger::unload(tx, import, counter).await?;
+    }
+    tx.query(ADVANCE, &[&import, &accounts.last().map_or("", String::as_str), &accounts.is_empty()]).await?;
+    Ok(!accounts.is_empty())
+}

@@ -1,0 +1,91 @@
+//! The states of an import in one unit.
+
+use std::collections::BTreeMap;
+
+use dujiang_api::import::{ImportState, ImportStatus, RecordBatch};
+use dujiang_sdk::{Code, Failure, Transaction};
+
+use super::fallback;
+use crate::common::rows::enum_from_text;
+
+/// Waits for the transactions that have called `booking_day()`.
+const BARRIER: &str = "SELECT pg_advisory_xact_lock(1684826988, 2)";
+/// Takes that lock before the import's row lock, in the same order as a change of state, and passes the fence.
+const ENTER: &str = "SELECT booking_day(), set_config('bank.is_importing', 'on', true)";
+const STATE: &str = "SELECT state FROM imports WHERE import_id = $1";
+const LOCK: &str = "SELECT state FROM imports WHERE import_id = $1 FOR NO KEY UPDATE";
+const UPSERT: &str = "
+    INSERT INTO imports (import_id, state) VALUES ($1, $2) ON CONFLICT (import_id) DO UPDATE SET state = excluded.state";
+const ADVANCE: &str = "UPDATE imports SET extract_position = $2 WHERE import_id = $1 AND extract_position <= $2 RETURNING 1";
+const IS_BUSY: &str = "
+    SELECT FROM business_day WHERE closing IS NOT NULL AND $1 UNION ALL SELECT FROM splits WHERE NOT is_cleaned_up";
+const COUNTS: &str = "
+    SELECT CASE WHEN blocks & 3 = 0 THEN 'account' WHEN split_part(product, '.', 1) LIKE '%-loan' THEN 'loan' ELSE 'time-deposit' END, count(*)
+    FROM accounts WHERE import_id = $1 GROUP BY 1
+    UNION ALL SELECT 'number', count(*) FROM legacy_numbers WHERE import_id = $1
+    UNION ALL SELECT 'hold', count(*) FROM holds JOIN accounts USING (account)
+    WHERE import_id = $1 AND placing_event IS NULL AND holds.state = 'open'";
+
+fn conflict(import: &str, state: ImportState, action: &str) -> Failure {
+    Failure::rejected(Code::Rejected, format!("the import {import} is {state}, and cannot {action}"))
+}
+
+async fn read(tx: &Transaction, sql: &'static str, import: &str) -> Result<Option<ImportState>, Failure> {
+    tx.query_opt(sql, &[&import]).await?.map(|row| enum_from_text(row.try_get(0)?)).transpose()
+}
+
+fn not_found(import: &str) -> Failure {
+    Failure::rejected(Code::NotFound, format!("there is no import {import}"))
+}
+
+/// The state of an existing import.
+pub(crate) async fn state(tx: &Transaction, import: &str) -> Result<ImportState, Failure> {
+    read(tx, STATE, import).await?.ok_or_else(|| not_found(import))
+}
+
+/// Gives the transaction the import exclusively.
+pub(crate) async fn lock(tx: &Transaction, import: &str) -> Result<ImportState, Failure> {
+    read(tx, LOCK, import).await?.ok_or_else(|| not_found(import))
+}
+
+/// Locks the import and lets the transaction post to its accounts, if it is in one of the given states.
+pub(crate) async fn enter(tx: &Transaction, import: &str, states: [ImportState; 2], action: &str) -> Result<ImportState, Failure> {
+    tx.query(ENTER, &[]).await?;
+    let state = lock(tx, import).await?;
+    if states.contains(&state) { Ok(state) } else { Err(conflict(import, state, action)) }
+}
+
+/// Admits a batch, unless it comes from a loader that a newer one has overtaken.
+pub(crate) async fn admit(tx: &Transaction, import: &str, batch: &RecordBatch) -> Result<(), Failure> {
+    enter(tx, import, [ImportState::Loading, ImportState::Held], "take records").await?;
+    let advanced = tx.query_opt(ADVANCE, &[&import, &i64::try_from(batch.position).unwrap_or(i64::MAX)]).await?;
+    advanced.map(drop).ok_or_else(|| Failure::rejected(Code::Rejected, format!("the import {import} already has a newer extract")))
+}
+
+/// Changes the state. When it commits, no transaction that the new state forbids is still running.
+pub(crate) async fn change(tx: &Transaction, import: &str, next: ImportState) -> Result<(), Failure> {
+    tx.query(BARRIER, &[]).await?;
+    match read(tx, LOCK, import).await? {
+        Some(state) if !state.permits(next) => return Err(conflict(import, state, &format!("become {next}"))),
+        None if !matches!(next, ImportState::Loading | ImportState::Discarded) => return Err(not_found(import)),
+        _ => {}
+    }
+    let is_start = matches!(next, ImportState::Loading | ImportState::Draining);
+    if is_start && !tx.query(IS_BUSY, &[&(next == ImportState::Draining)]).await?.is_empty() {
+        return Err(Failure::rejected(Code::Rejected, "end-of-day processing or the cleanup of a split is running; retry afterwards"));
+    }
+    tx.query(UPSERT, &[&import, &next.to_string()]).await.map(drop)
+}
+
+pub(crate) async fn status(tx: &Transaction, import: &str) -> Result<ImportStatus, Failure> {
+    let mut status = ImportStatus { state: state(tx, import).await?, pending: 0, blockers: Vec::new() };
+    if matches!(status.state, ImportState::Live | ImportState::Draining | ImportState::Sealed) {
+        (status.pending, status.blockers) = fallback::obstacles(tx, import).await?;
+    }
+    Ok(status)
+}
+
+/// The number of stored records by type. A source with fewer has lost some; customers and requests outlive an import.
+pub(crate) async fn counts(tx: &Transaction, import: &str) -> Result<BTreeMap<String, i64>, Failure> {
+    tx.query(COUNTS, &[&import]).await?.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?))).collect()
+}

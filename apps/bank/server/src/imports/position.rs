@@ -1,0 +1,203 @@
+//! Reads what an imported account contributes to the general ledger, and posts changes of it.
+
+use std::collections::HashMap;
+
+use dujiang_api::import::Fields;
+use dujiang_bank_domain::end_of_day::time_deposits::Holding;
+use dujiang_bank_domain::general_ledger::Event;
+use dujiang_bank_domain::{Currency, Money};
+use dujiang_sdk::{Failure, Transaction};
+use jiff::civil::Date;
+use serde_json::Value;
+use tokio_postgres::Row;
+use uuid::Uuid;
+
+use super::contracts::{accrued, describe_deposit, describe_loan};
+use super::record::decimal;
+use crate::common::chart::{account_gl_key, accounting_rules, booking_entity, entry_gl_key, product_class};
+use crate::common::errors::internal_error;
+use crate::common::rows::currency_of;
+use crate::ledger::internal_accounts::BANK;
+use crate::ledger::posting::PostingKind;
+use crate::ledger::writer::{ALLOCATE, Leg, NewPosting, PostingWriter};
+
+/// General ledger code of the migration account.
+pub(super) const MIGRATION: &str = "300106";
+
+/// Subledger rows exist only from the first end of day on.
+const ACCOUNTS: &str = "
+    SELECT account, import_id, legacy_number, customer, member, branch, product, currency, state, limit_minor, balance_minor,
+        held_minor, opened_on, day, imported_interest_minor, blocks & 3 = 3 AS is_managed,
+        CASE WHEN opened_on < day THEN (
+            SELECT booked_minor - settled_interest_minor FROM deposit_state WHERE deposit_state.account = found.account
+        ) END AS accrued_minor,
+        CASE WHEN opened_on < day THEN (SELECT allowance_minor FROM overdrafts WHERE overdrafts.account = found.account) END AS allowance_minor
+    FROM business_day, unnest($1::text[]) AS wanted CROSS JOIN LATERAL (SELECT * FROM accounts WHERE account = wanted OFFSET 0) AS found";
+const CONTRACTS: &str = "
+    SELECT wanted AS account, agreement, period_start, instalments, booked_provision_minor,
+        (interest_paid - booked_interest_minor)::bigint AS accrued_minor,
+        (SELECT contract FROM time_deposits WHERE account = wanted ORDER BY since DESC LIMIT 1) AS contract,
+        (SELECT legacy_number FROM accounts WHERE account = coalesce(repaid_from, (SELECT paid_to FROM payees WHERE account = wanted))) AS linked
+    FROM unnest($1::text[]) AS wanted LEFT JOIN LATERAL (
+        SELECT * FROM loan_agreements JOIN loan_state USING (account) WHERE account = wanted OFFSET 0
+    ) AS loan ON true CROSS JOIN LATERAL (
+        SELECT min(from_day) FILTER (WHERE is_open) AS period_start, count(*) FILTER (WHERE is_open) AS instalments,
+            sum(interest_paid_minor) AS interest_paid
+        FROM (
+            SELECT *, principal_paid_minor < principal_minor OR interest_paid_minor < interest_minor AS is_open
+            FROM repayment_schedule WHERE account = wanted
+        ) AS instalment
+    ) AS schedule";
+
+/// Amounts in minor units, positive for a credit.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(super) struct Position {
+    pub(super) balance: i64,
+    /// Accrued interest: the legacy system's amount, and what has accrued since.
+    pub(super) accrued: i64,
+    /// What the bank's own calculation adds to the legacy system's accrued interest. It is an expense.
+    pub(super) adjustment: i64,
+    pub(super) allowance: i64,
+}
+
+/// What determines an account's general ledger keys. It never changes.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub(super) struct Booking {
+    pub(super) member: String,
+    pub(super) branch: String,
+    pub(super) product: String,
+    pub(super) currency: Currency,
+}
+
+/// An account as the subledgers hold it.
+pub(super) struct StoredAccount {
+    pub(super) booking: Booking,
+    pub(super) position: Position,
+    /// Its columns of `accounts`.
+    pub(super) row: Row,
+    /// The fields of its contract.
+    terms: Fields,
+}
+
+impl StoredAccount {
+    /// The existing accounts among `numbers`.
+    pub(super) async fn read(tx: &Transaction, numbers: &[String]) -> Result<HashMap<String, Self>, Failure> {
+        let (mut all, mut managed) = (HashMap::with_capacity(numbers.len()), Vec::<String>::new());
+        for row in tx.query(ACCOUNTS, &[&numbers]).await? {
+            let is_open = row.try_get::<_, &str>("state")? != "closed";
+            let optional = |name| row.try_get::<_, Option<i64>>(name);
+            let position = Position {
+                balance: row.try_get("balance_minor")?,
+                accrued: optional("accrued_minor")?.or(optional("imported_interest_minor")?).unwrap_or_default(),
+                adjustment: 0,
+                allowance: optional("allowance_minor")?.unwrap_or_default(),
+            };
+            let (member, branch, product) = (row.try_get("member")?, row.try_get("branch")?, row.try_get("product")?);
+            let booking = Booking { member, branch, product, currency: currency_of(&row)? };
+            if is_open && row.try_get("is_managed")? {
+                managed.push(row.try_get("account")?);
+            }
+            let position = if is_open { position } else { Position::default() };
+            all.insert(row.try_get("account")?, Self { booking, position, row, terms: Fields::new() });
+        }
+        if !managed.is_empty() {
+            for row in tx.query(CONTRACTS, &[&managed]).await? {
+                if let Some(account) = all.get_mut(row.try_get::<_, &str>("account")?) {
+                    account.add_contract(&row)?;
+                }
+            }
+        }
+        Ok(all)
+    }
+
+    fn add_contract(&mut self, row: &Row) -> Result<(), Failure> {
+        let malformed = |error| internal_error(&error);
+        let contract = row.try_get::<_, Option<Value>>("contract")?.map(serde_json::from_value).transpose().map_err(malformed)?;
+        if let Some(Holding::FixedTerm { deposit, renews }) = contract {
+            let on = |name| accrued(&deposit, self.row.try_get::<_, Date>(name)?).map_err(Failure::internal);
+            let adjustment = on("opened_on")? - self.position.accrued;
+            self.position = Position { accrued: on("day")? - adjustment, adjustment, ..self.position };
+            self.terms = describe_deposit(&deposit, renews);
+        } else if let Some(agreement) = row.try_get::<_, Option<Value>>("agreement")? {
+            self.position.accrued = row.try_get("accrued_minor")?;
+            self.position.allowance = row.try_get("booked_provision_minor")?;
+            self.terms = describe_loan(&serde_json::from_value(agreement).map_err(malformed)?, row)?;
+        }
+        self.terms.extend(row.try_get::<_, Option<String>>("linked")?.map(|linked| ("linked_account".to_owned(), linked)));
+        Ok(())
+    }
+
+    /// The account as a record.
+    pub(super) fn describe(&self) -> Result<Fields, Failure> {
+        let (mut record, row) = (self.terms.clone(), &self.row);
+        for name in ["customer", "member", "branch", "product", "currency", "state"] {
+            record.insert(name.to_owned(), row.try_get(name)?);
+        }
+        record.insert("number".to_owned(), row.try_get::<_, Option<String>>("legacy_number")?.unwrap_or_default());
+        let limit = -row.try_get::<_, i64>("limit_minor")?;
+        for (name, minor) in [("balance", self.position.balance), ("accrued_interest", self.position.accrued), ("overdraft_limit", limit)] {
+            record.insert(name.to_owned(), decimal(minor, self.booking.currency));
+        }
+        Ok(record)
+    }
+}
+
+/// A posting of the legs that are not zero, if there are any.
+pub(super) fn posting(kind: PostingKind, account: &str, text: &str, mut legs: Vec<Leg>) -> Option<NewPosting> {
+    legs.retain(|leg| leg.amount.minor != 0);
+    let amount = Money::new(legs.iter().map(|leg| leg.amount.minor.max(0)).sum(), legs.first()?.amount.currency);
+    Some(NewPosting { legs, ..NewPosting::new(Uuid::now_v7(), kind, account, amount, text) })
+}
+
+/// Writes postings on accounts that the transaction has exclusively.
+pub(super) async fn post(tx: &Transaction, postings: Vec<NewPosting>) -> Result<(), Failure> {
+    let entries = i64::try_from(postings.iter().map(|posting| posting.legs.len()).sum::<usize>()).unwrap_or(i64::MAX);
+    if entries == 0 {
+        return Ok(());
+    }
+    PostingWriter::from_rows(&tx.query(ALLOCATE, &[&entries]).await?)?.post(tx, postings).await
+}
+
+impl Booking {
+    /// The general ledger keys that an event debits and credits.
+    fn keys(&self, event: Event) -> Result<[String; 2], Failure> {
+        let (entity, class) = (booking_entity(&self.member, &self.branch)?, product_class(&self.product));
+        let entries = accounting_rules()?.mapping.entries(event, &entity, &class, None, Money::new(1, self.currency));
+        Ok(entries.map_err(|error| internal_error(&error))?.each_ref().map(entry_gl_key))
+    }
+
+    /// The postings that take an account from `old` to `new`, against the general ledger code `counter`.
+    pub(super) fn postings(
+        &self,
+        (import, counter): (&str, &str),
+        account: &str,
+        (old, new): (Position, Position),
+    ) -> Result<impl Iterator<Item = NewPosting> + use<>, Failure> {
+        let Self { member, branch, product, currency } = self;
+        let money = |minor| Money::new(minor, *currency);
+        let (balance, accrued) = (new.balance - old.balance, new.accrued - old.accrued);
+        let default_gl = Some(account_gl_key(&format!("{member}/{branch}/{product}"))?);
+        let mut legs = vec![
+            Leg { balance_after: Some(new.balance), default_gl, ..Leg::internal(account, money(balance)) },
+            Leg::general(format!("{member}/{branch}/{counter}"), money(-balance - accrued)),
+        ];
+        if accrued != 0 {
+            // Every product has one account for accrued interest, whichever side it is on.
+            let [_, key] = self.keys(Event::DepositInterestAccrued)?;
+            legs.push(Leg::general(key, money(accrued)));
+        }
+        let expense = |kind, event, minor: i64| -> Result<_, Failure> {
+            if minor == 0 {
+                return Ok(None);
+            }
+            let [debit, credit] = self.keys(event)?;
+            Ok(posting(kind, BANK, import, vec![Leg::general(debit, money(-minor)), Leg::general(credit, money(minor))]))
+        };
+        let postings = [
+            posting(PostingKind::Migration, account, import, legs),
+            expense(PostingKind::DepositAccrual, Event::DepositInterestAccrued, new.adjustment - old.adjustment)?,
+            expense(PostingKind::Provision, Event::LoanImpaired, new.allowance - old.allowance)?,
+        ];
+        Ok(postings.into_iter().flatten())
+    }
+}

@@ -1,0 +1,119 @@
+//! Parses the fields of imported records, and derives account numbers from them.
+
+use std::str::FromStr;
+
+use dujiang_api::import::{BatchResult, Fields};
+use dujiang_bank_domain::account_number::SERIAL_LIMIT;
+use dujiang_bank_domain::{AccountNumber, Currency, Money};
+use dujiang_routing::slot_of;
+use sha2::{Digest as _, Sha256};
+
+use crate::common::input::{self, AMOUNT_MINOR_MAX};
+
+/// A value, or the reason for which its record is rejected. A reason names a field and never quotes its value.
+pub(crate) type Parsed<T> = Result<T, String>;
+
+/// A record of a batch.
+#[derive(Clone, Copy)]
+pub(crate) struct Record<'a>(pub(crate) &'a Fields);
+
+impl<'a> Record<'a> {
+    pub(super) fn allow(self, names: &[&[&str]]) -> Parsed<()> {
+        let unknown = self.0.keys().find(|name| !names.iter().any(|names| names.contains(&name.as_str())));
+        unknown.map_or(Ok(()), |name| Err(format!("{name}: unknown field; expected {}", names.concat().join(", "))))
+    }
+
+    pub(super) fn text(self, name: &str) -> Parsed<&'a str> {
+        let value = self.0.get(name).filter(|value| !value.is_empty()).ok_or_else(|| format!("{name}: is required"))?;
+        input::line(name, value, 200).map_err(|problem| problem.detail)
+    }
+
+    pub(super) fn text_or(self, name: &str, default: &'a str) -> Parsed<&'a str> {
+        if self.0.contains_key(name) { self.text(name) } else { Ok(default) }
+    }
+
+    pub(super) fn parse<T: FromStr>(self, name: &str, expected: &str) -> Parsed<T> {
+        self.text(name)?.parse().map_err(|_| format!("{name}: must be {expected}"))
+    }
+
+    pub(super) fn currency(self) -> Parsed<Currency> {
+        self.parse("currency", "a supported ISO 4217 code")
+    }
+
+    /// An amount in minor units; zero if the mapping omits the field.
+    pub(super) fn minor(self, name: &str) -> Parsed<i64> {
+        let money = Money::parse(self.text_or(name, "0")?, self.currency()?).ok();
+        let minor = money.map(|money| money.minor).filter(|minor| (-AMOUNT_MINOR_MAX..=AMOUNT_MINOR_MAX).contains(minor));
+        minor.ok_or_else(|| format!("{name}: must be a decimal within the currency's precision and 10^15 minor units"))
+    }
+
+    pub(super) fn customer(self) -> Parsed<&'a str> {
+        let customer = self.text("customer")?;
+        input::customer_number(customer).map(|()| customer).map_err(|problem| format!("customer: {}", problem.detail))
+    }
+
+    pub(super) fn number(self, name: &str) -> Parsed<&'a str> {
+        input::legacy_number(self.text(name)?).map_err(|problem| format!("{name}: {}", problem.detail))
+    }
+
+    /// The bank's number of the customer's legacy account in the field `name`.
+    ///
+    /// Every unit can derive it without a lookup. It differs between imports, because a closed account is never reopened.
+    pub(super) fn account(self, import: &str, name: &str) -> Parsed<AccountNumber> {
+        let customer = self.customer()?;
+        let [a, b, c, d, e, f, g, h, ..] = digest(&[import, customer, self.number(name)?]);
+        let serial = SERIAL_LIMIT / 2 + u64::from_be_bytes([a, b, c, d, e, f, g, h]) % (SERIAL_LIMIT / 2);
+        AccountNumber::new(slot_of(customer.as_bytes()), serial).ok_or_else(|| format!("{name}: is out of range"))
+    }
+}
+
+/// The first half of the SHA-256 of texts without line breaks.
+pub(super) fn digest(parts: &[&str]) -> [u8; 16] {
+    let digest = Sha256::digest(parts.join("\n"));
+    std::array::from_fn(|index| digest[index])
+}
+
+/// The records that `parse` accepts, with their indexes. The others are added to `result`.
+pub(super) fn accepted<R, T>(
+    records: impl IntoIterator<Item = (usize, R)>,
+    result: &mut BatchResult,
+    mut parse: impl FnMut(R) -> Parsed<T>,
+) -> Vec<(usize, T)> {
+    let each = |(index, record)| parse(record).map(|value| (index, value)).map_err(|reason| result.rejected.insert(index, reason)).ok();
+    records.into_iter().filter_map(each).collect()
+}
+
+/// One field of each accepted record, for `unnest`.
+pub(super) fn column<'r, T, C>(rows: &'r [(usize, T)], field: impl Fn(&'r T) -> C) -> Vec<C> {
+    rows.iter().map(|(_, row)| field(row)).collect()
+}
+
+/// An amount without its currency code.
+pub(super) fn decimal(minor: i64, currency: Currency) -> String {
+    let mut text = Money::new(minor, currency).to_string();
+    text.truncate(text.len() - currency.code().len() - 1);
+    text
+}
+
+pub(super) fn fields<const N: usize>(pairs: [(&str, String); N]) -> Fields {
+    pairs.into_iter().map(|(name, value)| (name.to_owned(), value)).collect()
+}
+
+/// The records of one request, all of one type and routed to this unit.
+pub(crate) struct Records<'a> {
+    pub(crate) import: &'a str,
+    pub(crate) kind: &'a str,
+    pub(crate) dry_run: bool,
+    pub(crate) all: &'a [Fields],
+}
+
+impl<'a> Records<'a> {
+    pub(super) fn indexed(&self) -> impl Iterator<Item = (usize, Record<'a>)> + use<'a> {
+        self.all.iter().map(Record).enumerate()
+    }
+
+    /// A key of each record; empty, and thus without a match, if the record is invalid.
+    pub(super) fn keys<T: ToString>(&self, key: impl Fn(Record<'a>) -> Parsed<T>) -> Vec<String> {
+        self.all.iter().map(|record| key(Record(record)).map(|key| key.to_string()).unwrap_or_default()).collect()
+    }
+}

@@ -1,0 +1,83 @@
+//! The types of record that the bank imports, in the order in which they are loaded.
+
+use std::collections::BTreeMap;
+
+use dujiang_api::import::{BatchResult, Fields, RecordRole, RecordType};
+use dujiang_sdk::{Code, Failure, Transaction};
+
+use super::record::{Records, fields};
+use super::{accounts, customers, directory, general_ledger, holds};
+
+fn names(names: &[&str]) -> Vec<String> {
+    names.iter().map(|name| (*name).to_owned()).collect()
+}
+
+fn new(name: &str, key: &[&str], route_by: &str) -> RecordType {
+    RecordType { name: name.to_owned(), key: names(key), route_by: route_by.to_owned(), ..RecordType::default() }
+}
+
+/// Describes all types.
+pub(crate) fn describe() -> Vec<RecordType> {
+    let refers = |kind: &str, key: &[&str]| BTreeMap::from([(kind.to_owned(), names(key))]);
+    let own_number = fields([("number", "number"), ("account", "number"), ("customer", "customer")].map(|(to, from)| (to, from.to_owned())));
+    let groupings: [&[&str]; 4] = [&["currency"], &["member", "currency"], &["member", "branch", "currency"], &["product", "currency"]];
+    let account = |name: &str, references| RecordType {
+        amounts: names(&["balance", "accrued_interest"]),
+        numbers: names(&["overdraft_limit", "rate", "months", "instalments"]),
+        groupings: groupings.map(names).into(),
+        references,
+        implies: BTreeMap::from([("number".to_owned(), own_number.clone())]),
+        ..new(name, &["customer", "number"], "customer")
+    };
+    vec![
+        new("customer", &["customer"], "customer"),
+        account("account", refers("customer", &["customer"])),
+        account("time-deposit", refers("account", &["customer", "linked_account"])),
+        account("loan", refers("account", &["customer", "linked_account"])),
+        RecordType {
+            amounts: names(&["amount"]),
+            groupings: vec![names(&["currency"])],
+            references: refers("account", &["customer", "account"]),
+            ..new("hold", &["account", "reference"], "customer")
+        },
+        RecordType { references: refers("account", &["customer", "account"]), ..new("number", &["number"], "number") },
+        RecordType { role: RecordRole::Transient, ..new("request", &["number", "key"], "number") },
+        RecordType {
+            role: RecordRole::Total,
+            amounts: names(&["balance"]),
+            groupings: vec![names(&["code", "currency"])],
+            ..new("ledger", &["member", "branch", "code", "currency"], "member")
+        },
+    ]
+}
+
+pub(crate) fn unknown(kind: &str) -> Failure {
+    Failure::rejected(Code::RequestInvalid, format!("the bank has no such records: {kind:.40}"))
+}
+
+/// Stores the valid records.
+pub(crate) async fn load(tx: &Transaction, records: &Records<'_>) -> Result<BatchResult, Failure> {
+    let mut result = BatchResult::default();
+    match records.kind {
+        "customer" => customers::load(tx, records, &mut result).await,
+        "account" | "time-deposit" | "loan" => accounts::load(tx, records, &mut result).await,
+        "hold" => holds::load(tx, records, &mut result).await,
+        "number" => directory::load_numbers(tx, records, &mut result).await,
+        "request" => directory::load_requests(tx, records, &mut result).await,
+        "ledger" => general_ledger::load(tx, records, &mut result).await,
+        kind => Err(unknown(kind)),
+    }?;
+    Ok(result)
+}
+
+/// Reads what the tables that serve customers hold under each record's key.
+pub(crate) async fn lookup(tx: &Transaction, records: &Records<'_>) -> Result<Vec<Option<Fields>>, Failure> {
+    match records.kind {
+        "customer" => customers::lookup(tx, records).await,
+        "account" | "time-deposit" | "loan" => accounts::lookup(tx, records).await,
+        "hold" => holds::lookup(tx, records).await,
+        "number" => directory::lookup_numbers(tx, records).await,
+        "request" => directory::lookup_requests(tx, records).await,
+        kind => Err(unknown(kind)),
+    }
+}

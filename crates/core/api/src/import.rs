@@ -1,0 +1,167 @@
+//! The protocol by which an application imports the records of a legacy system; see `docs/reference/import.md`.
+
+use std::collections::BTreeMap;
+use std::fmt;
+
+use serde::{Deserialize, Serialize};
+
+/// Prefix of the import API. The next segment is a numeric routing key of six digits, which selects a unit.
+pub const IMPORTS_PATH: &str = "/v1/imports/";
+/// Prefix of the endpoint at which gateways resolve an alias. The next segment is the alias.
+pub const ALIASES_PATH: &str = "/v1/aliases/";
+/// Most records in one request.
+pub const BATCH_RECORDS_MAX: usize = 2_000;
+
+/// A record. Numbers are decimal text, and dates have the form YYYY-MM-DD.
+pub type Fields = BTreeMap<String, String>;
+
+/// Whether a routing key can be an alias on a route whose own keys have `native_length` digits.
+pub fn is_alias(key: &str, native_length: usize) -> bool {
+    key.len() != native_length && (6..=32).contains(&key.len()) && key.bytes().all(|byte| byte.is_ascii_digit())
+}
+
+/// The owner of an alias.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum AliasTarget {
+    /// The application, under this routing key.
+    Key(String),
+    /// The legacy system.
+    Legacy,
+}
+
+/// A type of record that an application imports.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct RecordType {
+    /// Its name.
+    pub name: String,
+    /// How it is reconciled.
+    pub role: RecordRole,
+    /// The fields that identify a record.
+    pub key: Vec<String>,
+    /// The field whose hash selects the unit.
+    pub route_by: String,
+    /// The numeric fields that are totaled.
+    pub amounts: Vec<String>,
+    /// Further fields that are compared as numbers.
+    pub numbers: Vec<String>,
+    /// The lists of fields by which amounts are totaled.
+    pub groupings: Vec<Vec<String>>,
+    /// By the name of an earlier type, the fields that hold the key of one of its records.
+    pub references: BTreeMap<String, Vec<String>>,
+    /// By type, a further record that each of these yields. The values name fields of this record.
+    pub implies: BTreeMap<String, Fields>,
+}
+
+/// How the records of a type are reconciled.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum RecordRole {
+    /// Each is read back from its unit.
+    #[default]
+    Entity,
+    /// Like an entity, but it serves only the cutover and is not compared on fallback.
+    Transient,
+    /// Each is compared with the sum of [`ImportTotals::records`] over all units. Every extract has all of them.
+    Total,
+}
+
+/// The state of an import in one unit.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum ImportState {
+    /// Records are loaded while the legacy system serves them.
+    Loading,
+    /// Records are loaded while their requests are held.
+    Held,
+    /// The application serves the records.
+    Live,
+    /// Client requests are held, and messages between units are still delivered.
+    Draining,
+    /// The records cannot change.
+    Sealed,
+    /// The legacy system serves the records again. Final.
+    Returned,
+    /// The import was abandoned before it was live. Final.
+    Discarded,
+}
+
+impl ImportState {
+    /// Whether an import can change from this state to `next`. Repeating a change is permitted.
+    pub fn permits(self, next: Self) -> bool {
+        use ImportState::{Discarded, Draining, Held, Live, Loading, Returned, Sealed};
+        self == next
+            || matches!(
+                (self, next),
+                (Loading, Held | Discarded) | (Held, Live | Discarded) | (Live, Draining) | (Draining, Sealed | Live) | (Sealed, Returned | Live)
+            )
+    }
+}
+
+impl fmt::Display for ImportState {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&format!("{self:?}").to_lowercase())
+    }
+}
+
+/// Body of `PUT /v1/imports/{key}/{import}`.
+#[derive(Debug, Clone, Copy, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ImportChange {
+    /// The new state. `loading` and `discarded` create a missing import.
+    pub state: ImportState,
+}
+
+/// An import in one unit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportStatus {
+    /// Its state.
+    pub state: ImportState,
+    /// During a fallback, the number of its operations whose outcome is still open.
+    pub pending: u64,
+    /// During a fallback, the changes that an export cannot express.
+    pub blockers: Vec<String>,
+}
+
+/// Body of `POST …/records` and `POST …/lookup`.
+#[derive(Debug, Clone, Default, Serialize, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RecordBatch {
+    /// The name of the records' type.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// The position of their extract in the legacy system's log. A unit rejects one that is older than an earlier batch's.
+    pub position: u64,
+    /// Whether they are only validated.
+    pub dry_run: bool,
+    /// At most [`BATCH_RECORDS_MAX`] records with distinct keys.
+    pub records: Vec<Fields>,
+}
+
+/// The result of loading a batch. Loading a record again has no effect.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct BatchResult {
+    /// The reason of each rejection, by index.
+    pub rejected: BTreeMap<usize, String>,
+}
+
+/// One unit's totals of an import.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ImportTotals {
+    /// False if the request must be repeated, because the unit has not yet summed everything.
+    pub is_complete: bool,
+    /// Its share of the records with the role [`RecordRole::Total`], by type.
+    pub records: BTreeMap<String, Vec<Fields>>,
+    /// Its share of the named amounts that must sum to zero.
+    pub residuals: Fields,
+}
+
+/// A page of the changes since an import became live.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ExportPage {
+    /// The changes, each with a unique `id`.
+    pub records: Vec<Fields>,
+    /// The query parameter `after` of the next page.
+    pub next: Option<String>,
+}

@@ -1,0 +1,93 @@
+//! Forwards a request whose routing key is an alias, such as a legacy account number.
+//!
+//! The unit that the alias hashes to knows its owner. Each attempt resolves it anew, so that a held request follows a cutover.
+//! A stale result is harmless, because each side refuses requests for records that it does not own.
+
+use std::ops::Range;
+
+use dujiang_api::import::{ALIASES_PATH, AliasTarget};
+use dujiang_api::protocol::HEADER_IDEMPOTENCY_KEY;
+use dujiang_api::{Code, Problem};
+use dujiang_routing::Target;
+use http::{Request, StatusCode, header, request};
+use http_body_util::{BodyExt as _, Limited};
+
+use crate::context::{RequestContext, RequestStats, Route, UpstreamRequest};
+use crate::forward::AttemptResult;
+use crate::limits::{PROBLEM_BYTES_MAX, STALL_MAX};
+use crate::payload::Payload;
+use crate::problem;
+use crate::response_body::problem_response;
+use crate::sanitize::ValidRequest;
+
+fn unresolved() -> AttemptResult {
+    AttemptResult::NotExecuted(problem::unavailable("The owner of the routing key cannot be determined."))
+}
+
+impl RequestContext<'_> {
+    /// Makes one attempt. `alias` is the key's position in the path, and `route` leads to the unit that resolves it.
+    pub(crate) async fn attempt_alias(
+        &mut self,
+        outgoing: &mut UpstreamRequest<'_>,
+        route: Route,
+        alias: Range<usize>,
+    ) -> AttemptResult {
+        let request = outgoing.request;
+        let (prefix, rest) = (&request.path[..alias.start], &request.path[alias.end..]);
+        let lookup = format!("{ALIASES_PATH}{}?prefix={prefix}", &request.path[alias]);
+        let key = match self.resolve(request, &route, &lookup).await {
+            Ok(AliasTarget::Key(key)) => key,
+            Ok(AliasTarget::Legacy) => {
+                // Without a legacy system, the application reports the unknown key.
+                let backend = route.application().and_then(|it| route.view.compiled.legacy_backend(&it.id));
+                let target = backend.map_or(route.target, Target::Backend);
+                return self.attempt_route(outgoing, &Route { target, ..route }).await;
+            }
+            Err(result) => return result,
+        };
+        let mut parts = request.parts.clone();
+        let Ok(uri) = format!("{prefix}{key}{rest}").parse() else { return unresolved() };
+        parts.uri = uri;
+        let Some((rewritten, route)) = reroute(&parts, &route) else { return unresolved() };
+        let mut inner = self.outgoing(&rewritten, &route, std::mem::replace(&mut outgoing.payload, Payload::None));
+        inner.unknown = outgoing.unknown;
+        let result = self.attempt_route(&mut inner, &route).await;
+        (outgoing.payload, outgoing.unknown) = (inner.payload, inner.unknown);
+        if matches!(result, AttemptResult::Response(_)) {
+            // Metrics and the response journal name the unit that executed the request.
+            self.route = Some(route);
+        }
+        result
+    }
+
+    /// Requests the alias's owner. The idempotency key identifies a retry of a request that the legacy system has executed.
+    async fn resolve(&self, request: &ValidRequest<'_>, route: &Route, path: &str) -> Result<AliasTarget, AttemptResult> {
+        let mut lookup = Request::get(path).header(header::HOST, "gateway");
+        if let Some(key) = request.text(HEADER_IDEMPOTENCY_KEY) {
+            lookup = lookup.header(HEADER_IDEMPOTENCY_KEY, key);
+        }
+        let (parts, ()) = lookup.body(()).map_err(|_| unresolved())?.into_parts();
+        let (lookup, route) = reroute(&parts, route).ok_or_else(unresolved)?;
+        let mut context = RequestContext { stats: RequestStats::default(), trace: self.trace.clone(), route: None, ..*self };
+        let mut outgoing = context.outgoing(&lookup, &route, Payload::None);
+        let response = match context.attempt_route(&mut outgoing, &route).await {
+            AttemptResult::Response(response) if response.status() == StatusCode::OK => response,
+            AttemptResult::Response(response) if response.status() == StatusCode::NOT_FOUND => {
+                let problem = Problem::new(Code::RoutingKeyInvalid, "The application does not resolve aliases.");
+                return Err(AttemptResult::Response(problem_response(&problem)));
+            }
+            held @ AttemptResult::NotExecuted(_) => return Err(held),
+            AttemptResult::Response(_) | AttemptResult::Unknown(_) => return Err(unresolved()),
+        };
+        let body = Limited::new(response.into_body(), PROBLEM_BYTES_MAX).collect();
+        let body = tokio::time::timeout(STALL_MAX, body).await.ok().and_then(Result::ok);
+        body.and_then(|body| serde_json::from_slice(&body.to_bytes()).ok()).ok_or_else(unresolved)
+    }
+}
+
+/// Routes a derived request within the application and the table of `route`.
+fn reroute<'p>(parts: &'p request::Parts, route: &Route) -> Option<(ValidRequest<'p>, Route)> {
+    let request = ValidRequest::new(parts).ok()?;
+    let target = route.view.compiled.target(route.application, request.path, |name| request.header(name)).ok()?;
+    Some((request, Route { target, ..route.clone() }))
+}

@@ -1,0 +1,32 @@
+//! The endpoint at which gateways resolve aliases. It is not served to clients.
+
+use std::sync::Arc;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use dujiang_api::import::AliasTarget;
+use http::HeaderMap;
+use serde::Deserialize;
+
+use crate::application::{AliasQuery, Application};
+use crate::context::UnitContext;
+use crate::extract::{Parameters, key_of};
+use crate::problem::Rejection;
+
+#[derive(Deserialize)]
+pub(crate) struct Origin {
+    /// The route prefix of the request that is being routed.
+    prefix: String,
+}
+
+/// `GET /v1/aliases/{alias}`.
+pub(crate) async fn resolve<A: Application>(
+    State(app): State<Arc<A>>,
+    context: UnitContext,
+    Path(alias): Path<String>,
+    Parameters(origin): Parameters<Origin>,
+    headers: HeaderMap,
+) -> Result<Json<AliasTarget>, Rejection> {
+    let query = AliasQuery { alias, key: key_of(&headers).ok(), is_message: origin.prefix == "/v1/messages/" };
+    Ok(Json(app.resolve(&context, query).await?))
+}
