@@ -159,6 +159,7 @@ impl TestServer {
         dujiang_applications::register(&mut extensions);
         dujiang_databases::register(&mut extensions);
         dujiang_billing::register(&mut extensions);
+        dujiang_waves::register(&mut extensions);
         let artifacts = self.oidc_file.with_file_name("artifacts");
         dujiang_delivery::register(
             &mut extensions,

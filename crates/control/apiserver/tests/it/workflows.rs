@@ -42,6 +42,8 @@ const DATABASE_WORKFLOWS: [&str; 15] = [
 /// These need instances and gateways. `tests/e2e/runtime/delivery.py` runs them.
 const DELIVERY_WORKFLOWS: [&str; 5] =
     ["pipeline-run", "rollout", "emergency-rollout", "rollback", "lift-hold"];
+/// These need a legacy system. The end-to-end suite `Waves` kills the control plane at each of their steps.
+const WAVE_WORKFLOWS: [&str; 2] = ["migrate-wave", "fall-back"];
 const UNIT_KEY: &str = "units/unit-1";
 
 /// The server's driver, operated by the test, with a fleet that reports while a step waits.
@@ -187,7 +189,7 @@ async fn every_step_survives_failure_and_repetition() {
     assert!(
         workflows.len() >= 12 && workflows.iter().all(|workflow| workflow.schema["properties"].is_object())
     );
-    let excluded = [&ENGINE_WORKFLOWS[..], &DATABASE_WORKFLOWS, &DELIVERY_WORKFLOWS].concat();
+    let excluded = [&ENGINE_WORKFLOWS[..], &DATABASE_WORKFLOWS, &DELIVERY_WORKFLOWS, &WAVE_WORKFLOWS].concat();
     for WorkflowInfo { kind, .. } in workflows.into_iter().filter(|it| !excluded.contains(&&*it.kind)) {
         let (_, steps) = ServerDriver::new(server.app(), &kind).unwrap();
         let verify = async |case: Case, operation: Operation| {

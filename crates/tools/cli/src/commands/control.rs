@@ -108,6 +108,7 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
     dujiang_applications::register(&mut extensions);
     dujiang_databases::register(&mut extensions);
     dujiang_billing::register(&mut extensions);
+    dujiang_waves::register(&mut extensions);
     let release_key = CaDirectory::of(context.data())
         .release_key()
         .map_err(|e| Failure::because("cannot load the release key", &e))?;

@@ -1,4 +1,4 @@
-//! `dujiang mainframe`: shows copybook layouts, and converts datasets.
+//! `dujiang mainframe layout|decode|encode`: shows copybook layouts, and converts datasets.
 
 use std::fs::File;
 use std::io::{self, BufRead, BufReader, BufWriter, Write as _};
@@ -6,31 +6,19 @@ use std::path::{Path, PathBuf};
 
 use dujiang_devcluster::Failure;
 use dujiang_mainframe::{
-    CodePage, Codec, CodecOptions, DecodeObserver, Framing, Layout, OutputFormat, RecordFormat, Reject,
+    CodePage, Codec, DecodeObserver, Framing, Layout, OutputFormat, Reject,
     StreamError, Totals, decode, encode,
 };
 use serde_json::json;
 
-use crate::context::Context;
 use crate::output::{self, Format};
 use crate::progress::Progress;
 use crate::table::Table;
 
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// Read and write mainframe datasets; needs no platform
-#[derive(Debug, clap::Args)]
-#[command(after_help = "\
-Examples:
-  dujiang mainframe layout ACCOUNT.cpy
-  dujiang mainframe decode --copybook ACCOUNT.cpy --code-page 1388 ACCOUNTS.dat")]
-pub struct Args {
-    #[command(subcommand)]
-    command: Command,
-}
-
 #[derive(Debug, clap::Subcommand)]
-enum Command {
+pub(super) enum Command {
     /// Show the offset, length and type of each item of a copybook
     #[command(after_help = "Example:\n  dujiang mainframe layout ACCOUNT.cpy")]
     Layout {
@@ -78,7 +66,7 @@ enum Command {
 }
 
 #[derive(Debug, clap::Args)]
-struct Dataset {
+pub(super) struct Dataset {
     /// The copybook
     #[arg(long, value_name = "FILE")]
     copybook: PathBuf,
@@ -114,34 +102,25 @@ struct Dataset {
 impl Dataset {
     fn load(&self) -> Result<(Codec, Framing), Failure> {
         let layout = Layout::read(&self.copybook, &self.include).map_err(Failure::usage)?;
-        let code_page = CodePage::load(self.code_page).map_err(Failure::usage)?;
-        if let Some(edition) = code_page.edition() {
+        if let Some(edition) = CodePage::load(self.code_page).map_err(Failure::usage)?.edition() {
             eprintln!("note: CCSID {} follows {edition}", self.code_page);
         }
-        let options = CodecOptions {
-            selections: self.select.clone(),
-            has_full_tables: self.occurs == "full",
-            has_full_range_binary: self.trunc_bin,
+        let conventions = dujiang_migration::Dataset {
+            code_page: Some(self.code_page),
+            select: self.select.clone(),
+            records: Some(self.records.clone()),
+            record_length: self.record_length,
+            full_tables: self.occurs == "full",
+            trunc_bin: self.trunc_bin,
+            length_excludes_header: self.length_excludes_header,
+            little_endian: self.little_endian,
+            ..dujiang_migration::Dataset::default()
         };
-        let codec = Codec::new(layout, code_page, &options).map_err(Failure::usage)?;
+        let (codec, framing) = conventions.open(layout).map_err(Failure::usage)?;
         for name in codec.unselected() {
             eprintln!("note: the redefinitions of {name} are ignored; choose among them with --select");
         }
-        let format = match self.records.as_str() {
-            "rdw" => RecordFormat::Variable,
-            "bdw" => RecordFormat::Blocked,
-            _ => RecordFormat::Fixed(
-                self.record_length.map_or(codec.record_length(), |length| length as usize),
-            ),
-        };
-        Ok((
-            codec,
-            Framing {
-                format,
-                excludes_header: self.length_excludes_header,
-                is_little_endian: self.little_endian,
-            },
-        ))
+        Ok((codec, framing))
     }
 }
 
@@ -189,9 +168,8 @@ impl DecodeObserver for Observer<'_> {
     }
 }
 
-/// Runs the command.
-pub fn run(args: &Args, _: &Context) -> Result<(), Failure> {
-    match &args.command {
+pub(super) fn run(command: &Command) -> Result<(), Failure> {
+    match command {
         Command::Layout { copybook, include, output } => {
             print(&Layout::read(copybook, include).map_err(Failure::usage)?, *output)
         }

@@ -1,0 +1,12 @@
+//! The error that ends a pass. A single bad record is a rejection instead.
+
+/// An invalid mapping, an unreadable dataset, or a failure of the other side.
+#[derive(Debug, Clone, thiserror::Error)]
+#[error("{0}")]
+pub struct Error(pub String);
+
+impl From<String> for Error {
+    fn from(message: String) -> Self {
+        Self(message)
+    }
+}

@@ -1,0 +1,26 @@
+//! Moves mainframe datasets into an application: maps, loads and reconciles them, and replays legacy transactions.
+//!
+//! It knows no application. A [`Mapping`] names the fields, and the application describes its record types
+//! (`dujiang_api::import`). All passes stream their datasets; memory grows only by a hash per key and by lookup tables.
+
+mod decimal;
+mod error;
+mod export;
+mod http;
+mod load;
+mod mapping;
+mod reconcile;
+mod replay;
+mod source;
+mod target;
+mod template;
+
+pub use error::Error;
+pub use export::export;
+pub use http::Endpoints;
+pub use load::{LoadReport, TypeLoad, load};
+pub use mapping::{Dataset, Mapping};
+pub use reconcile::{Break, Reconciliation, Scope, Total, reconcile};
+pub use replay::{Cause, Difference, ReplayReport, replay};
+pub use source::{Extract, Observer, Rejection};
+pub use target::Target;

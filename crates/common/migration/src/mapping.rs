@@ -1,0 +1,283 @@
+//! The declarative mapping from datasets to an application's records.
+
+use std::cell::RefCell;
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use dujiang_api::import::Fields;
+use dujiang_api::validation::suggestion;
+use dujiang_mainframe::{CodePage, Codec, CodecOptions, Framing, Layout, RecordFormat, find_member};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::decimal::Decimal;
+use crate::template::Template;
+
+/// How a legacy system's datasets become an application's records. Texts with `${FIELD|FILTER}` are templates.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct Mapping {
+    /// The datasets, by file name.
+    pub datasets: BTreeMap<String, Dataset>,
+    /// The tables of the filter `lookup`.
+    pub lookups: BTreeMap<String, LookupTable>,
+    /// The rules. Each record of their datasets must match at least one.
+    pub records: Vec<RecordRule>,
+    /// The breaks that are accepted.
+    pub explained: Vec<BreakExplanation>,
+    /// The dataset to which a fallback exports postings. Its templates read the exported fields.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub fallback: Option<ExportRule>,
+    /// The transactions of a parallel run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub replay: Option<ReplayRule>,
+    /// The text of each copybook and `COPY` member. The CLI fills it from the files beside the mapping.
+    pub copybooks: BTreeMap<String, String>,
+}
+
+/// A dataset's copybook and conventions, named like the options of `dujiang mainframe decode`.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+#[expect(clippy::struct_excessive_bools, reason = "independent conventions")]
+pub struct Dataset {
+    /// The copybook's path, relative to the mapping.
+    pub copybook: String,
+    /// The CCSID; 37 by default.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub code_page: Option<u16>,
+    /// The selections among `REDEFINES`.
+    pub select: Vec<String>,
+    /// `fixed` (the default), `rdw` or `bdw`.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub records: Option<String>,
+    /// The length of fixed records in bytes; by default the layout's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub record_length: Option<u32>,
+    /// Whether a table with `DEPENDING ON` keeps its full size.
+    pub full_tables: bool,
+    /// Whether binary items may exceed their picture.
+    pub trunc_bin: bool,
+    /// Whether the length in a descriptor word excludes the word.
+    pub length_excludes_header: bool,
+    /// Whether that length is little-endian.
+    pub little_endian: bool,
+    /// Whether records that match no rule are skipped, and not rejected.
+    pub skip_unmatched: bool,
+}
+
+/// A table from fixed values, from a dataset, or from both.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct LookupTable {
+    /// Fixed entries. That of `*` applies to all other keys.
+    pub values: BTreeMap<String, String>,
+    /// The dataset. In a wave, a delta must contain the entries that its records need.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub dataset: Option<String>,
+    /// The template of an entry's key.
+    pub key: String,
+    /// The template of its value.
+    pub value: String,
+}
+
+/// Makes one record of each matching record of a dataset.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct RecordRule {
+    /// The application's record type.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// The dataset.
+    pub dataset: String,
+    /// Templates with the value that each must have, or after `!` must not have.
+    pub when: BTreeMap<String, String>,
+    /// The template of each field.
+    pub fields: BTreeMap<String, String>,
+}
+
+/// Accepts the breaks in one field.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct BreakExplanation {
+    /// The record type.
+    #[serde(rename = "type")]
+    pub kind: String,
+    /// The field, or `record` for a rejected or missing record.
+    pub field: String,
+    /// The key of the only record to which it applies.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub key: Option<String>,
+    /// The largest absolute difference that it accepts.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub up_to: Option<String>,
+    /// The reason, for the auditor.
+    pub reason: String,
+}
+
+/// Makes one record of a flat copybook from each exported change.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ExportRule {
+    /// The dataset.
+    pub dataset: String,
+    /// The template of each item.
+    pub fields: BTreeMap<String, String>,
+}
+
+/// Turns each legacy transaction into a request.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ReplayRule {
+    /// The dataset.
+    pub dataset: String,
+    /// The template of the transaction's unique ID.
+    pub id: String,
+    /// The template of the legacy outcome: `posted`, or the reason of the rejection.
+    pub outcome: String,
+    /// The template of the key of the record that it changes, as the breaks show it.
+    pub affects: String,
+    /// The requests; the first match is sent.
+    pub requests: Vec<ReplayRequest>,
+}
+
+/// A `POST` to the application's own API.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ReplayRequest {
+    /// Like the conditions of a record rule.
+    pub when: BTreeMap<String, String>,
+    /// The template of the path.
+    pub path: String,
+    /// The template of the JSON body. Values are escaped for a JSON string.
+    pub body: String,
+}
+
+impl Dataset {
+    /// The codec and framing for a layout. The error names the invalid convention.
+    pub fn open(&self, layout: Layout) -> Result<(Codec, Framing), String> {
+        let options = CodecOptions { selections: self.select.clone(), has_full_tables: self.full_tables, has_full_range_binary: self.trunc_bin };
+        let codec = Codec::new(layout, CodePage::load(self.code_page.unwrap_or(37))?, &options)?;
+        let format = match (self.records.as_deref().unwrap_or("fixed"), self.record_length) {
+            (_, Some(length)) if !(1..=1 << 20).contains(&length) => return Err("record_length: must be between 1 and 1048576".to_owned()),
+            ("fixed", length) => RecordFormat::Fixed(length.map_or(codec.record_length(), |length| length as usize)),
+            ("rdw", _) => RecordFormat::Variable,
+            ("bdw", _) => RecordFormat::Blocked,
+            _ => return Err("records: must be fixed, rdw or bdw".to_owned()),
+        };
+        Ok((codec, Framing { format, excludes_header: self.length_excludes_header, is_little_endian: self.little_endian }))
+    }
+}
+
+impl Mapping {
+    /// Reads a YAML file with its copybooks, and validates it.
+    pub fn read(path: &Path) -> Result<Self, String> {
+        let read = |path: &Path| std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()));
+        let text = |path: &Path| read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
+        let mut mapping: Self = serde_saphyr::from_str(&text(path)?).map_err(|error| format!("{}: {error}", path.display()))?;
+        let copybooks = RefCell::new(std::mem::take(&mut mapping.copybooks));
+        for Dataset { copybook, .. } in mapping.datasets.values() {
+            let file = path.with_file_name(copybook);
+            let library = |member: &str| {
+                let text = find_member(member, file.parent().as_slice())?;
+                copybooks.borrow_mut().insert(member.to_owned(), text.clone());
+                Some(text)
+            };
+            if !copybooks.borrow().contains_key(copybook) {
+                let text = text(&file)?;
+                Layout::parse(copybook, &text, &library).map_err(|error| error.to_string())?;
+                copybooks.borrow_mut().insert(copybook.clone(), text);
+            }
+        }
+        mapping.copybooks = copybooks.into_inner();
+        mapping.validate().map(|()| mapping).map_err(|error| format!("{}: {error}", path.display()))
+    }
+
+    fn layout(&self, name: &str) -> Result<(&Dataset, Layout), String> {
+        let unknown = || format!("there is no dataset {name:?}{}", suggestion(name, self.datasets.keys().map(String::as_str)));
+        let dataset = self.datasets.get(name).ok_or_else(unknown)?;
+        let text = self.copybooks.get(&dataset.copybook).ok_or_else(|| format!("copybooks lacks {:?}", dataset.copybook))?;
+        let layout = Layout::parse(&dataset.copybook, text, &|member| self.copybooks.get(member).cloned());
+        Ok((dataset, layout.map_err(|error| error.to_string())?))
+    }
+
+    pub(crate) fn open(&self, name: &str) -> Result<(Codec, Framing), String> {
+        let (dataset, layout) = self.layout(name)?;
+        dataset.open(layout).map_err(|error| format!("datasets.{name}: {error}"))
+    }
+
+    /// The datasets that a load reads.
+    pub fn loaded_datasets(&self) -> std::collections::BTreeSet<&str> {
+        let templates = self.records.iter().flat_map(|rule| rule.when.keys().chain(rule.fields.values()));
+        let tables = self.tables_of(templates).into_iter().filter_map(|(_, table)| table.dataset.as_deref());
+        self.records.iter().map(|rule| rule.dataset.as_str()).chain(tables).collect()
+    }
+
+    /// The lookup tables that valid templates use.
+    pub(crate) fn tables_of<'t>(&self, templates: impl Iterator<Item = &'t String>) -> Vec<(&String, &LookupTable)> {
+        let templates: Vec<Template> = templates.filter_map(|text| Template::parse(text).ok()).collect();
+        let used: Vec<&str> = templates.iter().flat_map(Template::inputs).flat_map(|(_, tables)| tables).collect();
+        self.lookups.iter().filter(|(name, _)| used.contains(&name.as_str())).collect()
+    }
+
+    /// Checks templates against the items of a dataset, or against nothing.
+    fn check<'t>(&self, place: &str, dataset: Option<&str>, templates: impl IntoIterator<Item = &'t String>) -> Result<(), String> {
+        let rows = dataset.map(|name| self.layout(name).map(|(_, layout)| layout.rows())).transpose().map_err(|error| format!("{place}: {error}"))?;
+        for text in templates {
+            for (field, tables) in Template::parse(text).map_err(|error| format!("{place}: {error}"))?.inputs() {
+                let name = field.split('(').next().unwrap_or(field);
+                if let Some(rows) = &rows {
+                    match rows.iter().filter(|row| row.name == name).count() {
+                        1 => {}
+                        0 => return Err(format!("{place}: the copybook has no {name}{}", suggestion(name, rows.iter().map(|row| row.name.as_str())))),
+                        _ => return Err(format!("{place}: the copybook has several {name}; rename one")),
+                    }
+                }
+                if let Some(table) = tables.iter().find(|table| !self.lookups.contains_key(**table)) {
+                    return Err(format!("{place}: there is no lookup {table:?}"));
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Checks everything that needs neither data nor the application.
+    pub fn validate(&self) -> Result<(), String> {
+        for name in self.datasets.keys() {
+            if name.starts_with('.') || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) {
+                return Err(format!("datasets: {name:?} must be a file name of letters, digits, '.', '_' and '-'"));
+            }
+            self.open(name)?;
+        }
+        for (name, table) in &self.lookups {
+            self.check(&format!("lookups.{name}"), table.dataset.as_deref(), [&table.key, &table.value])?;
+        }
+        for (index, rule) in self.records.iter().enumerate() {
+            self.check(&format!("records[{index}]"), Some(&rule.dataset), rule.when.keys().chain(rule.fields.values()))?;
+        }
+        if let Some(rule) = &self.fallback {
+            self.check("fallback", Some(&rule.dataset), [])?;
+            self.check("fallback", None, rule.fields.values())?;
+        }
+        if let Some(rule) = &self.replay {
+            self.check("replay", Some(&rule.dataset), rule.templates())?;
+        }
+        let is_invalid = |it: &BreakExplanation| it.reason.trim().is_empty() || it.up_to.as_ref().is_some_and(|limit| Decimal::parse(limit).is_none());
+        match self.explained.iter().position(is_invalid) {
+            Some(index) => Err(format!("explained[{index}]: needs a reason, and `up_to` must be a decimal")),
+            None if self.records.is_empty() => Err("records: at least one rule is required".to_owned()),
+            None => Ok(()),
+        }
+    }
+}
+
+impl ReplayRule {
+    pub(crate) fn templates(&self) -> impl Iterator<Item = &String> {
+        let requests = self.requests.iter().flat_map(|it| it.when.keys().chain([&it.path, &it.body]));
+        [&self.id, &self.outcome, &self.affects].into_iter().chain(requests)
+    }
+}
+
+/// Parses the templates of fields.
+pub(crate) fn parse_fields(fields: &Fields) -> Result<Vec<(String, Template)>, String> {
+    fields.iter().map(|(name, text)| Ok((name.clone(), Template::parse(text)?))).collect()
+}

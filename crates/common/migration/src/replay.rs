@@ -1,0 +1,127 @@
+//! The parallel run: replays a day's legacy transactions, and compares outcomes and closing records.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use dujiang_api::Problem;
+use reqwest::{Method, StatusCode};
+use serde::Serialize;
+
+use crate::error::Error;
+use crate::mapping::ReplayRule;
+use crate::reconcile::{Break, Scope, reconcile};
+use crate::source::{Conditions, Extract, Observer};
+use crate::target::Target;
+use crate::template::Template;
+
+const POSTED: &str = "posted";
+const NO_CAUSE: &str = "no differing decision explains it";
+
+/// A transaction on which the two systems decided differently.
+#[derive(Debug, Clone, Serialize)]
+pub struct Difference {
+    /// Its number in the dataset, counted from 1.
+    pub record: u64,
+    /// Its ID.
+    pub id: String,
+    /// The key of the record that it changes.
+    pub key: String,
+    /// `posted`, or the legacy system's reason.
+    pub legacy: String,
+    /// `posted`, or the application's error code.
+    pub target: String,
+}
+
+/// The differences that have one cause.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct Cause {
+    /// Transactions with this pair of outcomes.
+    pub transactions: u64,
+    /// Closing breaks in the records that they change. A break can have several causes.
+    pub breaks: u64,
+}
+
+/// The result of one day.
+#[derive(Debug, Clone, Default, Serialize)]
+pub struct ReplayReport {
+    /// The legacy outcomes, with their counts.
+    pub legacy: BTreeMap<String, u64>,
+    /// The application's outcomes.
+    pub target: BTreeMap<String, u64>,
+    /// The transactions that only one side posted.
+    pub differences: Vec<Difference>,
+    /// The unexplained breaks of the closing records.
+    pub breaks: Vec<Break>,
+    /// Both, by cause.
+    pub causes: BTreeMap<String, Cause>,
+}
+
+struct Transaction {
+    /// With an empty `target`.
+    legacy: Difference,
+    path: String,
+    body: String,
+}
+
+/// Maps the whole file before anything is sent, because a skipped transaction would falsify all later ones.
+fn read(extract: &Extract, rule: &ReplayRule) -> Result<Vec<Transaction>, String> {
+    let (tables, mut transactions, mut ids) = (extract.tables(rule.templates())?, Vec::new(), BTreeSet::new());
+    let (id, outcome, affects) = (Template::parse(&rule.id)?, Template::parse(&rule.outcome)?, Template::parse(&rule.affects)?);
+    let requests = rule.requests.iter().map(|it| Ok((Conditions::parse(&it.when)?, Template::parse(&it.path)?, Template::parse(&it.body)?)));
+    let requests = requests.collect::<Result<Vec<_>, String>>()?;
+    let escape = |value: &str, out: &mut String| {
+        let quoted = serde_json::Value::from(value).to_string();
+        out.push_str(&quoted[1..quoted.len() - 1]);
+    };
+    extract.read(&rule.dataset, |record, values| {
+        let map = || {
+            let values = values.map_err(|reject| format!("{}: {}", reject.field, reject.reason))?;
+            let (_, path, body) = requests.iter().find(|(when, ..)| when.hold(values, &tables)).ok_or("no request of the mapping applies")?;
+            let render = |template: &Template| template.render(values, &tables);
+            let legacy = Difference { record, id: render(&id)?, key: render(&affects)?, legacy: render(&outcome)?, target: String::new() };
+            Ok::<_, String>(Transaction { legacy, path: render(path)?, body: body.render_with(values, &tables, escape)? })
+        };
+        let transaction = map().map_err(|cause| format!("record {record}: {cause}"))?;
+        if !ids.insert(transaction.legacy.id.clone()) {
+            return Err(format!("record {record}: its ID duplicates an earlier one"));
+        }
+        transactions.push(transaction);
+        Ok(())
+    })?;
+    Ok(transactions)
+}
+
+/// Sends the transactions in file order to a live import, and compares it with the day's closing datasets.
+///
+/// The idempotency keys derive from `day` and the IDs, so a repeated run posts nothing twice.
+pub async fn replay(extract: &Extract, target: &Target, day: &str, observer: &mut dyn Observer<Break>) -> Result<ReplayReport, Error> {
+    let rule = extract.mapping.replay.as_ref().ok_or_else(|| "the mapping has no `replay`".to_owned())?;
+    let (mut report, mut causes_by_key) = (ReplayReport::default(), BTreeMap::<String, BTreeSet<String>>::new());
+    for Transaction { legacy, path, body } in read(extract, rule)? {
+        let key = format!("{day}-{}", legacy.id);
+        let response = target.gateways.send(Method::POST, &path, Some(&key), Some(("application/json", body.into_bytes()))).await?;
+        let outcome = match response.status() {
+            status if status.is_success() => POSTED.to_owned(),
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => return Err(Error(format!("the token does not permit POST {path}; extend hooks.import.token"))),
+            status => response.json::<Problem>().await.map_or_else(|_| status.to_string(), |problem| problem.code),
+        };
+        observer.progress("transaction", legacy.record);
+        *report.legacy.entry(legacy.legacy.clone()).or_default() += 1;
+        *report.target.entry(outcome.clone()).or_default() += 1;
+        if (legacy.legacy == POSTED) != (outcome == POSTED) {
+            let cause = format!("legacy: {}; target: {outcome}", legacy.legacy);
+            report.causes.entry(cause.clone()).or_default().transactions += 1;
+            causes_by_key.entry(legacy.key.clone()).or_default().insert(cause);
+            report.differences.push(Difference { target: outcome, ..legacy });
+        }
+    }
+    reconcile(extract, target, Scope::Records, &mut report.breaks).await?;
+    report.breaks.retain(|found| found.explanation.is_none());
+    let none = BTreeSet::from([NO_CAUSE.to_owned()]);
+    for found in &report.breaks {
+        for cause in causes_by_key.get(&found.key).filter(|_| found.difference.is_some()).unwrap_or(&none) {
+            report.causes.entry(cause.clone()).or_default().breaks += 1;
+        }
+        observer.found(found.clone())?;
+    }
+    Ok(report)
+}

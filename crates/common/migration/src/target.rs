@@ -1,0 +1,147 @@
+//! The client of an application's import API.
+
+use std::collections::BTreeMap;
+
+use dujiang_api::SlotRange;
+use dujiang_api::import::{
+    BATCH_RECORDS_MAX, BatchResult, ExportPage, Fields, IMPORTS_PATH, ImportChange, ImportState, ImportStatus, ImportTotals, RecordBatch, RecordType,
+};
+use dujiang_routing::slot_of;
+use futures_util::future::try_join_all;
+use reqwest::Method;
+use serde::Serialize;
+use serde::de::{DeserializeOwned, IgnoredAny};
+
+use crate::error::Error;
+use crate::http::Endpoints;
+
+/// One import in all units of an application.
+#[derive(Debug)]
+pub struct Target {
+    pub(crate) gateways: Endpoints,
+    /// The slots of each unit.
+    units: Vec<Vec<SlotRange>>,
+    import: String,
+}
+
+impl Target {
+    /// Units without slots are ignored.
+    pub fn new(gateways: Endpoints, mut units: Vec<Vec<SlotRange>>, import: &str) -> Result<Self, Error> {
+        units.retain(|slots| !slots.is_empty());
+        if units.is_empty() {
+            return Err(Error("the application has no unit".to_owned()));
+        }
+        if import.is_empty() || !import.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
+            return Err(Error(format!("the name of an import has only letters, digits and '-', unlike {import:?}")));
+        }
+        Ok(Self { gateways, units, import: import.to_owned() })
+    }
+
+    fn prefix(&self, unit: usize) -> String {
+        format!("{IMPORTS_PATH}{:05}0", self.units[unit][0].first.get())
+    }
+
+    async fn call<T: DeserializeOwned>(&self, unit: usize, method: Method, suffix: &str, body: &(impl Serialize + Sync)) -> Result<T, Error> {
+        self.gateways.call(method, &format!("{}/{}{suffix}", self.prefix(unit), self.import), body).await
+    }
+
+    async fn call_all<T: DeserializeOwned>(&self, method: Method, suffix: &str, body: &(impl Serialize + Sync)) -> Result<Vec<T>, Error> {
+        try_join_all((0..self.units.len()).map(|unit| self.call(unit, method.clone(), suffix, body))).await
+    }
+
+    /// Repeats a `POST` at each unit until `is_last` accepts the response.
+    async fn repeat<T: DeserializeOwned + Send>(&self, suffix: &str, is_last: fn(&T) -> bool) -> Result<Vec<T>, Error> {
+        let each = |unit| async move {
+            loop {
+                let response = self.call(unit, Method::POST, suffix, &()).await?;
+                if is_last(&response) {
+                    return Ok(response);
+                }
+            }
+        };
+        try_join_all((0..self.units.len()).map(each)).await
+    }
+
+    pub(crate) async fn types(&self) -> Result<Vec<RecordType>, Error> {
+        self.gateways.call(Method::GET, &self.prefix(0), &()).await
+    }
+
+    /// Changes the import's state in every unit.
+    pub async fn set_state(&self, state: ImportState) -> Result<(), Error> {
+        self.call_all::<IgnoredAny>(Method::PUT, "", &ImportChange { state }).await.map(drop)
+    }
+
+    /// The import in each unit.
+    pub async fn status(&self) -> Result<Vec<ImportStatus>, Error> {
+        self.call_all(Method::GET, "", &()).await
+    }
+
+    /// Removes the records of a discarded or returned import.
+    pub async fn unload(&self) -> Result<(), Error> {
+        self.repeat("/unload", |has_more: &bool| !has_more).await.map(drop)
+    }
+
+    pub(crate) async fn totals(&self) -> Result<Vec<ImportTotals>, Error> {
+        self.repeat("/totals", |totals: &ImportTotals| totals.is_complete).await
+    }
+
+    pub(crate) async fn counts(&self) -> Result<Vec<BTreeMap<String, u64>>, Error> {
+        self.call_all(Method::GET, "/counts", &()).await
+    }
+
+    /// Passes each exported change to `visit`.
+    pub(crate) async fn export(&self, mut visit: impl FnMut(Fields) -> Result<(), Error>) -> Result<(), Error> {
+        for unit in 0..self.units.len() {
+            let mut next = Some(String::new());
+            while let Some(after) = next {
+                let page: ExportPage = self.call(unit, Method::GET, &format!("/export?after={after}"), &()).await?;
+                page.records.into_iter().try_for_each(&mut visit)?;
+                next = page.next;
+            }
+        }
+        Ok(())
+    }
+
+    /// Sends records to their units, concurrently. Returns each response with the indexes of its records.
+    async fn scatter<T: DeserializeOwned + Send>(
+        &self,
+        suffix: &str,
+        (kind, header): (&RecordType, &RecordBatch),
+        records: Vec<Fields>,
+    ) -> Result<Vec<(Vec<usize>, T)>, Error> {
+        let mut shares = vec![Vec::new(); self.units.len()];
+        for (index, record) in records.into_iter().enumerate() {
+            let slot = slot_of(record.get(&kind.route_by).map_or(&[][..], String::as_bytes));
+            let unit = self.units.iter().position(|slots| slots.iter().any(|range| range.contains(slot)));
+            shares[unit.ok_or_else(|| format!("no unit owns slot {}", slot.get()))?].push((index, record));
+        }
+        let each = |(unit, mut share): (usize, Vec<(usize, Fields)>)| async move {
+            let mut responses = Vec::new();
+            while !share.is_empty() {
+                let (indexes, records) = share.drain(..share.len().min(BATCH_RECORDS_MAX)).unzip();
+                let batch = RecordBatch { kind: kind.name.clone(), records, ..header.clone() };
+                responses.push((indexes, self.call(unit, Method::POST, suffix, &batch).await?));
+            }
+            Ok::<_, Error>(responses)
+        };
+        Ok(try_join_all(shares.into_iter().enumerate().map(each)).await?.into_iter().flatten().collect())
+    }
+
+    /// Loads records, and returns the reason of each rejection by index.
+    pub(crate) async fn load(&self, kind: &RecordType, header: &RecordBatch, records: Vec<Fields>) -> Result<BTreeMap<usize, String>, Error> {
+        let responses = self.scatter::<BatchResult>("/records", (kind, header), records).await?;
+        let rejected = responses.into_iter().flat_map(|(indexes, result)| {
+            result.rejected.into_iter().filter_map(move |(index, reason)| Some((*indexes.get(index)?, reason)))
+        });
+        Ok(rejected.collect())
+    }
+
+    /// What the application stores under the key of each record.
+    pub(crate) async fn lookup(&self, kind: &RecordType, records: Vec<Fields>) -> Result<Vec<Option<Fields>>, Error> {
+        let mut stored = vec![None; records.len()];
+        for (indexes, found) in self.scatter::<Vec<Option<Fields>>>("/lookup", (kind, &RecordBatch::default()), records).await? {
+            indexes.into_iter().zip(found).for_each(|(index, record)| stored[index] = record);
+        }
+        Ok(stored)
+    }
+}

@@ -1,0 +1,137 @@
+//! Templates such as `${AMOUNT|negate}`, which compute a text from the fields of a record.
+
+use std::collections::HashMap;
+
+use jiff::civil::Date;
+
+use crate::decimal::Decimal;
+
+/// A record's values by field name, or a lookup table.
+pub(crate) type Values = HashMap<String, String>;
+/// Lookup tables by name.
+pub(crate) type Tables = HashMap<String, Values>;
+
+/// The entry of a lookup table for every key that it lacks.
+pub(crate) const ANY_KEY: &str = "*";
+
+#[derive(Debug, Clone)]
+pub(crate) struct Template(Vec<Part>);
+
+#[derive(Debug, Clone)]
+enum Part {
+    Text(String),
+    Field(String, Vec<Filter>),
+}
+
+#[derive(Debug, Clone)]
+enum Filter {
+    Negate,
+    Abs,
+    Sign,
+    Shift(u32),
+    Pad(usize),
+    Date(String),
+    Lookup(String),
+}
+
+impl Filter {
+    fn parse(text: &str) -> Result<Self, String> {
+        let number = |digits: &str| digits.parse::<u8>().map_err(|_| format!("{text}: expected a number up to 255"));
+        Ok(match text.split_once(':').unwrap_or((text, "")) {
+            ("negate", "") => Self::Negate,
+            ("abs", "") => Self::Abs,
+            ("sign", "") => Self::Sign,
+            ("shift", places) => Self::Shift(number(places)?.into()),
+            ("pad", width) => Self::Pad(number(width)?.into()),
+            ("date", format) => Self::Date(format.to_owned()),
+            ("lookup", table) => Self::Lookup(table.to_owned()),
+            _ => return Err(format!("unknown filter {text:?}; expected negate, abs, sign, shift:N, pad:N, date:FORMAT or lookup:NAME")),
+        })
+    }
+
+    /// An error does not quote the value, which may be personal data.
+    fn apply(&self, value: &str, tables: &Tables) -> Result<String, String> {
+        let number = || Decimal::parse(value).ok_or("is not a number");
+        Ok(match self {
+            Self::Negate => (Decimal::default() - number()?).text(0),
+            Self::Abs => number()?.abs().text(0),
+            Self::Sign => if number()? < Decimal::default() { "-" } else { "+" }.to_owned(),
+            Self::Shift(places) => number()?.shift(*places).ok_or("is too large")?.text(0),
+            Self::Pad(width) => format!("{value:0>width$}"),
+            Self::Date(format) => Date::strptime(format, value).map_err(|_| format!("is not a date of the form {format}"))?.to_string(),
+            Self::Lookup(name) => {
+                let found = tables.get(name).and_then(|table| table.get(value).or_else(|| table.get(ANY_KEY)));
+                found.ok_or_else(|| format!("has no entry in the lookup {name}"))?.clone()
+            }
+        })
+    }
+}
+
+impl Template {
+    pub(crate) fn parse(mut text: &str) -> Result<Self, String> {
+        let mut parts = Vec::new();
+        while let Some((before, rest)) = text.split_once("${") {
+            let (expression, after) = rest.split_once('}').ok_or("a `${` lacks its `}`")?;
+            let mut words = expression.split('|').map(str::trim);
+            parts.extend((!before.is_empty()).then(|| Part::Text(before.to_owned())));
+            parts.push(Part::Field(words.next().unwrap_or_default().to_owned(), words.map(Filter::parse).collect::<Result<_, _>>()?));
+            text = after;
+        }
+        parts.extend((!text.is_empty()).then(|| Part::Text(text.to_owned())));
+        Ok(Self(parts))
+    }
+
+    /// The fields that it reads, each with the lookup tables that its filters use.
+    pub(crate) fn inputs(&self) -> impl Iterator<Item = (&str, Vec<&str>)> {
+        self.0.iter().filter_map(|part| {
+            let Part::Field(name, filters) = part else { return None };
+            let tables = filters.iter().filter_map(|it| if let Filter::Lookup(table) = it { Some(table.as_str()) } else { None });
+            Some((name.as_str(), tables.collect()))
+        })
+    }
+
+    pub(crate) fn render(&self, values: &Values, tables: &Tables) -> Result<String, String> {
+        self.render_with(values, tables, |value, out| out.push_str(value))
+    }
+
+    /// Renders with a function that appends each field's value.
+    pub(crate) fn render_with(&self, values: &Values, tables: &Tables, append: impl Fn(&str, &mut String)) -> Result<String, String> {
+        let mut out = String::new();
+        for part in &self.0 {
+            match part {
+                Part::Text(text) => out.push_str(text),
+                Part::Field(name, filters) => {
+                    let value = values.get(name).ok_or_else(|| format!("{name}: is not part of this record"))?;
+                    let filtered = filters.iter().try_fold(value.clone(), |value, filter| filter.apply(&value, tables));
+                    append(&filtered.map_err(|cause| format!("{name}: {cause}"))?, &mut out);
+                }
+            }
+        }
+        Ok(out)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn renders_filters_and_names_the_failing_field() {
+        let pairs = |pairs: &[(&str, &str)]| pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect::<Values>();
+        let values = pairs(&[("A", "-12.30"), ("D", "20260229"), ("E", "20240229"), ("N", "7")]);
+        let tables = Tables::from([("t".to_owned(), pairs(&[("7", "seven")])), ("u".to_owned(), pairs(&[(ANY_KEY, "other")]))]);
+        for (template, expected) in [
+            ("x${A|negate}y${A|sign}", Ok("x12.3y-")),
+            ("${A | abs | shift:2}", Ok("1230")),
+            ("${N|pad:4} ${N|lookup:t} ${N|lookup:u} ${E|date:%Y%m%d}", Ok("0007 seven other 2024-02-29")),
+            ("${D|date:%Y%m%d}", Err("D: is not a date of the form %Y%m%d")),
+            ("${A|lookup:t}", Err("A: has no entry in the lookup t")),
+            ("${A|shift:200}", Err("A: is too large")),
+            ("${B}", Err("B: is not part of this record")),
+            ("${A", Err("a `${` lacks its `}`")),
+        ] {
+            let actual = Template::parse(template).and_then(|it| it.render(&values, &tables));
+            assert_eq!(actual.as_deref().map_err(String::as_str), expected, "{template}");
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! The `fall-back` workflow: drain, seal, export, reconcile, switch, unload.
+//!
+//! The legacy system stays sealed while it applies the export. An aborted fallback therefore leaves it only more up to date.
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::import::ImportState;
+use dujiang_api::operation::Operation;
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_migration::{Scope, Target, export};
+use dujiang_workflow::{Progress, Step};
+
+use crate::jobs::Outcome;
+use crate::kind::{FallBack, WavePhase, WaveSpec};
+use crate::legacy::LegacyState;
+use crate::migrate::HELD_TIMEOUT_S;
+use crate::session::{
+    APPROVAL_TTL, Session, end_pause, failed, rejected, require_no_other, require_not_paused, require_wave, run_job, set_phase, start_pause,
+};
+
+/// The export and the reconciliation cover the whole wave.
+const WHOLE_WAVE_TIMEOUT_S: u64 = 1_800;
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum FallbackStep {
+    Start,
+    Check,
+    Drain,
+    Seal,
+    Export,
+    Reconcile,
+    Switch,
+    Unload,
+    Release,
+}
+
+pub(crate) struct FallbackWorkflow;
+
+/// The operations of the import whose outcome is open. Fails if the export would be incomplete.
+async fn pending(target: &Target) -> ApiResult<u64> {
+    let units = target.status().await.map_err(failed)?;
+    let blockers: Vec<&str> = units.iter().flat_map(|unit| &unit.blockers).map(String::as_str).collect();
+    if blockers.is_empty() {
+        return Ok(units.iter().map(|unit| unit.pending).sum());
+    }
+    Err(rejected(format!("the export cannot express these changes, so end them first: {}", blockers.join("; "))))
+}
+
+#[async_trait]
+impl Workflow for FallbackWorkflow {
+    type Params = FallBack;
+    type Step = FallbackStep;
+
+    const STEPS: &'static [Step<FallbackStep>] = &[
+        Step::new(FallbackStep::Start, "start"),
+        Step::new(FallbackStep::Check, "check").timeout_s(HELD_TIMEOUT_S),
+        Step::new(FallbackStep::Drain, "drain").timeout_s(HELD_TIMEOUT_S).while_paused(),
+        Step::new(FallbackStep::Seal, "seal").timeout_s(HELD_TIMEOUT_S).while_paused(),
+        Step::new(FallbackStep::Export, "export").timeout_s(WHOLE_WAVE_TIMEOUT_S).while_paused(),
+        Step::new(FallbackStep::Reconcile, "reconcile").timeout_s(WHOLE_WAVE_TIMEOUT_S).while_paused(),
+        Step::new(FallbackStep::Switch, "switch").point_of_no_return(),
+        Step::new(FallbackStep::Unload, "unload"),
+        Step::new(FallbackStep::Release, "release"),
+    ];
+    const EXECUTION: Execution = Execution::Inline;
+    const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
+
+    async fn admit(ctx: &mut Context, _: &Caller, params: &FallBack) -> ApiResult<Admission> {
+        let spec = require_wave(&ctx.app, &params.wave, params.generation, &[WavePhase::Migrated]).await?.spec;
+        require_no_other(ctx)?;
+        if spec.mapping.fallback.is_none() {
+            return Err(rejected("the wave's mapping has no `fallback`; add one with `dujiang mainframe wave plan`"));
+        }
+        Ok(Admission::new(format!("return {} from {} to {}", spec.selector, spec.application, spec.source)).approval(APPROVAL_TTL))
+    }
+
+    async fn run(ctx: &mut Context, params: &FallBack, step: FallbackStep, operation: &mut Operation) -> ApiResult<Progress> {
+        let app = &ctx.app.clone();
+        if step == FallbackStep::Start {
+            let mut wave = require_wave(app, &params.wave, params.generation, &[WavePhase::Migrated]).await?;
+            operation.name().clone_into(&mut wave.status.operation);
+            return set_phase(ctx, wave, WavePhase::FallingBack).map(|()| Progress::Done);
+        }
+        let wave = app.require::<WaveSpec>(&params.wave).await?;
+        let session = Session::open(app, &wave.spec, &wave.status.import).await?;
+        if matches!(step, FallbackStep::Drain | FallbackStep::Seal | FallbackStep::Export | FallbackStep::Reconcile) {
+            require_not_paused(operation)?;
+        }
+        match step {
+            FallbackStep::Start | FallbackStep::Check => {
+                // Proves that the legacy system is reachable before any request is held.
+                session.legacy.set_state(LegacyState::Sealed).await.map_err(failed)?;
+                pending(&session.target).await?;
+            }
+            FallbackStep::Drain | FallbackStep::Seal => {
+                if step == FallbackStep::Drain {
+                    start_pause(operation);
+                }
+                let state = if step == FallbackStep::Drain { ImportState::Draining } else { ImportState::Sealed };
+                session.target.set_state(state).await.map_err(failed)?;
+                if pending(&session.target).await? > 0 {
+                    return Ok(Progress::Waiting);
+                }
+            }
+            FallbackStep::Export => {
+                let job = |progress, _| async move {
+                    let (dataset, records) = export(&session.spec.mapping, &session.target).await?;
+                    session.legacy.apply(dataset).await?;
+                    Ok(Outcome { progress, summary: format!("the legacy system has applied {records} records"), ..Outcome::default() })
+                };
+                return run_job(app, operation, "exported", job).await;
+            }
+            FallbackStep::Reconcile => {
+                let name = format!("{}-return-{:.8}", wave.status.import, operation.metadata.uid);
+                let job = |progress, mut reporter| async move {
+                    let (extract, _dir) = session.legacy.extract(&name, 0, &session.spec.mapping).await?;
+                    session.reconcile(&extract, Scope::Records, progress, &mut reporter).await
+                };
+                return run_job(app, operation, "reconciled", job).await;
+            }
+            FallbackStep::Switch => {
+                session.legacy.set_state(LegacyState::Open).await.map_err(failed)?;
+                session.target.set_state(ImportState::Returned).await.map_err(failed)?;
+                end_pause(operation, &wave.spec.source);
+            }
+            FallbackStep::Unload => session.target.unload().await.map_err(failed)?,
+            FallbackStep::Release => set_phase(ctx, wave, WavePhase::Returned)?,
+        }
+        Ok(Progress::Done)
+    }
+
+    async fn undo(ctx: &mut Context, params: &FallBack, step: FallbackStep) -> ApiResult<()> {
+        let wave = ctx.app.require::<WaveSpec>(&params.wave).await?;
+        match step {
+            FallbackStep::Start if wave.status.phase == WavePhase::FallingBack => set_phase(ctx, wave, WavePhase::Migrated),
+            FallbackStep::Drain => {
+                Session::open(&ctx.app, &wave.spec, &wave.status.import).await?.target.set_state(ImportState::Live).await.map_err(failed)
+            }
+            _ => Ok(()),
+        }
+    }
+}

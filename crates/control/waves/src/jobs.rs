@@ -1,0 +1,127 @@
+//! Runs a step that outlasts one attempt as a task, which the following attempts poll.
+//!
+//! A task that is no longer polled is dropped: its server has lost the leadership, or its operation is paused or aborted. The
+//! step then starts over, which is safe because loads are idempotent and a unit rejects an outdated extract.
+
+use std::collections::HashMap;
+use std::sync::{Arc, Mutex};
+use std::time::{Duration, Instant};
+
+use dujiang_api::operation::Verdict;
+use dujiang_migration::{Break, Error, Observer, Rejection};
+use dujiang_service::lock;
+use tokio::sync::watch;
+
+use crate::kind::WaveProgress;
+
+const POLL_MAX: Duration = Duration::from_millis(500);
+const ABANDON_AFTER: Duration = Duration::from_secs(5);
+/// Bounds the size of an operation.
+const BREAKS_MAX: usize = 100;
+
+/// What a finished step adds to its operation.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Outcome {
+    pub(crate) progress: WaveProgress,
+    pub(crate) summary: String,
+    pub(crate) verdicts: Vec<Verdict>,
+    /// Whether the operation must abort; the summary gives the reason.
+    pub(crate) is_failure: bool,
+}
+
+/// The state of a task.
+#[derive(Debug, Clone)]
+pub(crate) enum JobState {
+    Running(String),
+    Finished(Box<Result<Outcome, Error>>),
+}
+
+struct Job {
+    state: watch::Receiver<JobState>,
+    polled_at: Instant,
+}
+
+/// This server's tasks, by operation and step.
+#[derive(Clone, Default)]
+pub(crate) struct Jobs(Arc<Mutex<HashMap<String, Job>>>);
+
+/// Publishes a task's progress, and keeps its first breaks.
+pub(crate) struct Reporter {
+    state: watch::Sender<JobState>,
+    pub(crate) breaks: Vec<Break>,
+}
+
+impl Observer<Break> for Reporter {
+    fn found(&mut self, mut found: Break) -> Result<(), Error> {
+        if found.difference.is_none() && found.field != "record" {
+            (found.source, found.target) = ("(withheld)".to_owned(), "(withheld)".to_owned());
+        }
+        // An unexplained break displaces an explained one.
+        match self.breaks.iter().position(|it| it.explanation.is_some() && found.explanation.is_none()) {
+            _ if self.breaks.len() < BREAKS_MAX => self.breaks.push(found),
+            Some(index) => self.breaks[index] = found,
+            None => {}
+        }
+        Ok(())
+    }
+
+    fn progress(&mut self, kind: &str, records: u64) {
+        self.state.send_replace(JobState::Running(format!("{kind}: {records}")));
+    }
+}
+
+impl Observer<Rejection> for Reporter {
+    /// The reconciliation finds the record missing, but only the load knows the reason.
+    fn found(&mut self, Rejection { kind, dataset, record, key, reason, .. }: Rejection) -> Result<(), Error> {
+        let key = key.unwrap_or_else(|| format!("{dataset}#{record}"));
+        self.found(Break { kind, key, field: "record".to_owned(), source: reason, target: "rejected".to_owned(), ..Break::default() })
+    }
+
+    fn progress(&mut self, kind: &str, records: u64) {
+        Observer::<Break>::progress(self, kind, records);
+    }
+}
+
+impl Jobs {
+    /// Starts the task unless it exists, and waits briefly for its end.
+    pub(crate) async fn poll<F>(&self, key: String, start: impl FnOnce(Reporter) -> F) -> JobState
+    where
+        F: Future<Output = Result<Outcome, Error>> + Send + 'static,
+    {
+        let mut state = {
+            let mut jobs = lock(&self.0);
+            let job = jobs.entry(key.clone()).or_insert_with(|| {
+                let (sender, state) = watch::channel(JobState::Running(String::new()));
+                let work = start(Reporter { state: sender.clone(), breaks: Vec::new() });
+                let (jobs, work) = (self.clone(), async move {
+                    let result = work.await;
+                    sender.send_replace(JobState::Finished(Box::new(result)));
+                    // The result stays available in case the step's commit fails.
+                    std::future::pending::<()>().await;
+                });
+                tokio::spawn(async move {
+                    tokio::select! {
+                        () = work => {}
+                        () = jobs.remove_when_abandoned(&key) => {}
+                    }
+                });
+                Job { state, polled_at: Instant::now() }
+            });
+            job.polled_at = Instant::now();
+            job.state.clone()
+        };
+        let is_lost = tokio::time::timeout(POLL_MAX, state.wait_for(|it| matches!(it, JobState::Finished(_)))).await.is_ok_and(|it| it.is_err());
+        if is_lost { JobState::Finished(Box::new(Err(Error("the step's task failed unexpectedly".to_owned())))) } else { state.borrow().clone() }
+    }
+
+    async fn remove_when_abandoned(&self, key: &str) {
+        loop {
+            tokio::time::sleep(POLL_MAX).await;
+            let mut jobs = lock(&self.0);
+            if jobs.get(key).is_none_or(|job| job.polled_at.elapsed() > ABANDON_AFTER) {
+                jobs.remove(key);
+                return;
+            }
+        }
+    }
+}

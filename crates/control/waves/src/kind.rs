@@ -1,0 +1,135 @@
+//! The kind `Wave`, and the parameters and results of its operations.
+
+use dujiang_api::access_class::AccessClass;
+use dujiang_api::kind::Reference;
+use dujiang_api::operation::Target;
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_api::{AppId, FieldErrors, Kind, Object, ResourceSet, params};
+use dujiang_iaas::kinds::ExternalSystemSpec;
+use dujiang_migration::{Break, LoadReport, Mapping, Reconciliation};
+use jiff::Timestamp;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// A group of customers that leaves a legacy system together.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub struct WaveSpec {
+    /// The application that takes them over. Immutable.
+    pub application: AppId,
+    /// The external system whose `backend.legacy_of` names that application. Immutable.
+    pub source: String,
+    /// The group, in the legacy system's terms, such as the code of a credit union. Immutable.
+    pub selector: String,
+    /// How its datasets become the application's records.
+    pub mapping: Mapping,
+}
+
+/// Which system serves a wave.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum WavePhase {
+    /// The legacy system; also after an aborted migration.
+    #[default]
+    Planned,
+    /// A migration is running.
+    Migrating,
+    /// The application.
+    Migrated,
+    /// A fallback is running.
+    FallingBack,
+    /// The legacy system again.
+    Returned,
+}
+
+/// The status of a wave.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+pub struct WaveStatus {
+    /// Its phase.
+    pub phase: WavePhase,
+    /// The name of its latest import in the application.
+    #[serde(default)]
+    pub import: String,
+    /// Its latest operation, whose result has the progress and the breaks.
+    #[serde(default)]
+    pub operation: String,
+}
+
+impl Kind for WaveSpec {
+    type Status = WaveStatus;
+
+    const KIND: &'static str = "Wave";
+    const PLURAL: &'static str = "waves";
+    const COLUMNS: &'static [(&'static str, &'static str)] =
+        &[("Phase", "/status/phase"), ("Application", "/spec/application"), ("Source", "/spec/source"), ("Selector", "/spec/selector")];
+    const RELATED: &'static [&'static str] = &[Self::PLURAL, ApplicationSpec::PLURAL, ExternalSystemSpec::PLURAL];
+    const ACCESS: AccessClass = AccessClass::Platform;
+
+    fn initial_status(&self, _: Timestamp) -> WaveStatus {
+        WaveStatus::default()
+    }
+
+    fn validate(new: &Object<Self>, old: Option<&Object<Self>>, others: &ResourceSet, errors: &mut FieldErrors) {
+        let Self { application, source, selector, mapping } = &new.spec;
+        let is_plain = (1..=32).contains(&selector.len()) && selector.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        errors.require(is_plain, "spec.selector", "must have 1 to 32 letters, digits and '-'");
+        errors.check("spec.mapping", mapping.validate());
+        let is_same = |other: &Self| (&other.source, &other.selector) == (source, selector);
+        if let Some(other) = others.list::<Self>().iter().find(|other| is_same(&other.spec)) {
+            errors.add("spec.selector", format!("the wave {} already has it", other.name()));
+        }
+        if let Some(old) = old {
+            errors.require(is_same(&old.spec) && old.spec.application == *application, "spec", "only the mapping can change");
+            let is_running = matches!(old.status.phase, WavePhase::Migrating | WavePhase::FallingBack);
+            errors.require(!is_running || old.spec == new.spec, "spec.mapping", format!("cannot change while {} runs", old.status.operation));
+        }
+    }
+
+    fn references(wave: &Object<Self>) -> Vec<Reference> {
+        vec![Reference::to::<ApplicationSpec>("spec.application", &wave.spec.application), Reference::to::<ExternalSystemSpec>("spec.source", &wave.spec.source)]
+    }
+
+    fn check_deletion(wave: &Object<Self>) -> Result<(), String> {
+        match wave.status.phase {
+            WavePhase::Planned | WavePhase::Returned => Ok(()),
+            _ => Err("the wave is migrated or running, and its record is needed for a fallback".to_owned()),
+        }
+    }
+}
+
+params! {
+    /// Cuts a wave over to its application. It requires approval, and an unexplained break aborts it.
+    MigrateWave = "migrate-wave", |p| Target::new(WaveSpec::PLURAL, &p.wave), {
+        /// The wave.
+        pub wave: String,
+        /// Its `metadata.generation`, which binds the approval to one mapping.
+        pub generation: u64,
+    }
+    /// Exports a wave's postings to the legacy system, and routes it back. It requires approval.
+    FallBack = "fall-back", |p| Target::new(WaveSpec::PLURAL, &p.wave), {
+        /// The wave.
+        pub wave: String,
+        /// Its `metadata.generation`, which binds the approval to one mapping.
+        pub generation: u64,
+    }
+}
+
+/// The result of a wave's operation.
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct WaveProgress {
+    /// What the current step is working on.
+    pub activity: String,
+    /// The position in the legacy system's log up to which everything is reconciled.
+    pub reconciled_through: u64,
+    /// The preload.
+    pub loaded: LoadReport,
+    /// The full reconciliation, or the delta's if that has failed.
+    pub reconciliation: Reconciliation,
+    /// The first breaks. Values other than numbers are withheld, because all staff can read operations.
+    pub breaks: Vec<Break>,
+    /// When the hold began.
+    pub held_at: Option<Timestamp>,
+    /// How long requests were held, in milliseconds.
+    pub pause_ms: Option<i64>,
+}

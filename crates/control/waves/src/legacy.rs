@@ -1,0 +1,66 @@
+//! The client of a legacy system's migration adapter; see `docs/reference/import.md`.
+
+use std::io::Write as _;
+
+use dujiang_api::error::chain;
+use dujiang_migration::{Endpoints, Error, Extract, Mapping};
+use reqwest::Method;
+use serde::Deserialize;
+use serde_json::json;
+use tempfile::TempDir;
+
+/// One wave in the legacy system.
+pub(crate) struct Legacy {
+    pub(crate) adapter: Endpoints,
+    pub(crate) selector: String,
+}
+
+/// Whether the legacy system serves a wave.
+#[derive(Debug, Clone, Copy)]
+pub(crate) enum LegacyState {
+    Open,
+    Sealed,
+}
+
+#[derive(Deserialize)]
+struct StateResponse {
+    pending: u64,
+}
+
+#[derive(Deserialize)]
+struct ExtractResponse {
+    position: u64,
+}
+
+impl Legacy {
+    /// Returns the number of the wave's outgoing transfers that can still be returned to it.
+    pub(crate) async fn set_state(&self, state: LegacyState) -> Result<u64, Error> {
+        let body = json!({"state": format!("{state:?}").to_lowercase()});
+        Ok(self.adapter.call::<StateResponse>(Method::PUT, &format!("/migration/{}/state", self.selector), &body).await?.pending)
+    }
+
+    /// Downloads the changes after `since`, or everything for 0. The adapter makes the extract of a name only once.
+    pub(crate) async fn extract(&self, name: &str, since: u64, mapping: &Mapping) -> Result<(Extract, TempDir), Error> {
+        let path = format!("/migration/{}/extracts/{name}", self.selector);
+        let ExtractResponse { position } = self.adapter.call(Method::PUT, &path, &json!({"since": since})).await?;
+        if position < since.max(1) {
+            return Err(Error(format!("the extract {name} has the position {position}, which precedes {}", since.max(1))));
+        }
+        let failed = |error: std::io::Error| format!("cannot store the extract {name}: {error}");
+        let dir = tempfile::tempdir().map_err(failed)?;
+        for dataset in mapping.loaded_datasets() {
+            let mut file = std::fs::File::create(dir.path().join(dataset)).map_err(failed)?;
+            let mut response = self.adapter.require(Method::GET, &format!("{path}/{dataset}"), None).await?;
+            while let Some(bytes) = response.chunk().await.map_err(|error| format!("cannot download {dataset}: {}", chain(&error)))? {
+                file.write_all(&bytes).map_err(failed)?;
+            }
+        }
+        Ok((Extract { mapping: mapping.clone(), dir: dir.path().to_owned(), position, is_delta: since > 0 }, dir))
+    }
+
+    /// Has the legacy system apply exported postings. It skips those that it has already applied.
+    pub(crate) async fn apply(&self, dataset: Vec<u8>) -> Result<(), Error> {
+        let path = format!("/migration/{}/postings", self.selector);
+        self.adapter.require(Method::POST, &path, Some(("application/octet-stream", dataset))).await.map(drop)
+    }
+}

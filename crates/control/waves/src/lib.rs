@@ -1,0 +1,22 @@
+//! The migration service of the control plane: cuts customers over from a legacy system in waves, and back.
+//!
+//! A wave is the usual cutover with reconciliation as its proof. Both sides fence themselves: the legacy system refuses a sealed
+//! wave, and the application refuses an import that is not live. At most one of them therefore accepts a request.
+
+mod fallback;
+mod jobs;
+mod kind;
+mod legacy;
+mod migrate;
+mod session;
+
+use dujiang_apiserver::Extensions;
+pub use kind::{FallBack, MigrateWave, WavePhase, WaveProgress, WaveSpec, WaveStatus};
+
+/// Adds the service to an API server that has the cloud's kinds.
+pub fn register(extensions: &mut Extensions) {
+    extensions.kinds.register::<WaveSpec>();
+    extensions.workflows.register::<migrate::MigrateWorkflow>();
+    extensions.workflows.register::<fallback::FallbackWorkflow>();
+    extensions.state(jobs::Jobs::default());
+}

@@ -1,0 +1,154 @@
+//! The `migrate-wave` workflow: preload, hold, final delta, reconcile, switch.
+
+use async_trait::async_trait;
+use dujiang_access::Action;
+use dujiang_api::import::ImportState;
+use dujiang_api::operation::Operation;
+use dujiang_apiserver::caller::Caller;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_apiserver::operations::{Admission, Context, Execution, Workflow};
+use dujiang_migration::{Error, Scope, load};
+use dujiang_workflow::{Progress, Step};
+use jiff::Timestamp;
+
+use crate::jobs::{Outcome, Reporter};
+use crate::kind::{MigrateWave, WavePhase, WaveProgress, WaveSpec};
+use crate::legacy::LegacyState;
+use crate::session::{APPROVAL_TTL, Session, end_pause, failed, require_no_other, require_not_paused, require_wave, run_job, set_phase, start_pause};
+
+/// An open import delays the application's end of day, so a load is not allowed to take longer.
+const LOAD_TIMEOUT_S: u64 = 4 * 3_600;
+/// Of each step during which requests are held; long enough for a failover.
+pub(crate) const HELD_TIMEOUT_S: u64 = 120;
+const READY: [WavePhase; 2] = [WavePhase::Planned, WavePhase::Returned];
+
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum MigrateStep {
+    Start,
+    Preload,
+    Verify,
+    CatchUp,
+    Hold,
+    FinalDelta,
+    Reconcile,
+    Switch,
+    Release,
+}
+
+pub(crate) struct MigrateWorkflow;
+
+/// Each attempt has an import of its own.
+fn import_name(wave: &str, operation_uid: &str) -> String {
+    format!("{wave}-{operation_uid:.8}")
+}
+
+#[async_trait]
+impl Workflow for MigrateWorkflow {
+    type Params = MigrateWave;
+    type Step = MigrateStep;
+
+    const STEPS: &'static [Step<MigrateStep>] = &[
+        Step::new(MigrateStep::Start, "start"),
+        Step::new(MigrateStep::Preload, "preload").timeout_s(LOAD_TIMEOUT_S),
+        Step::new(MigrateStep::Verify, "verify").timeout_s(LOAD_TIMEOUT_S),
+        Step::new(MigrateStep::CatchUp, "catch-up").timeout_s(LOAD_TIMEOUT_S),
+        Step::new(MigrateStep::Hold, "hold").timeout_s(HELD_TIMEOUT_S).while_paused(),
+        Step::new(MigrateStep::FinalDelta, "final-delta").timeout_s(HELD_TIMEOUT_S).while_paused(),
+        Step::new(MigrateStep::Reconcile, "reconcile").timeout_s(HELD_TIMEOUT_S).while_paused(),
+        Step::new(MigrateStep::Switch, "switch").point_of_no_return(),
+        Step::new(MigrateStep::Release, "release"),
+    ];
+    const EXECUTION: Execution = Execution::Inline;
+    const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
+
+    async fn admit(ctx: &mut Context, _: &Caller, params: &MigrateWave) -> ApiResult<Admission> {
+        let spec = require_wave(&ctx.app, &params.wave, params.generation, &READY).await?.spec;
+        require_no_other(ctx)?;
+        Session::open(&ctx.app, &spec, &params.wave).await?;
+        let accepted = spec.mapping.explained.iter().map(|it| format!("; accept breaks in {} {}: {}", it.kind, it.field, it.reason));
+        let summary = format!("migrate {} from {} to {}", spec.selector, spec.source, spec.application);
+        Ok(Admission::new(std::iter::once(summary).chain(accepted).collect::<String>()).approval(APPROVAL_TTL))
+    }
+
+    async fn run(ctx: &mut Context, params: &MigrateWave, step: MigrateStep, operation: &mut Operation) -> ApiResult<Progress> {
+        let (app, import) = (&ctx.app.clone(), import_name(&params.wave, &operation.metadata.uid));
+        if step == MigrateStep::Start {
+            let mut wave = require_wave(app, &params.wave, params.generation, &READY).await?;
+            (wave.status.import, wave.status.operation) = (import, operation.name().to_owned());
+            return set_phase(ctx, wave, WavePhase::Migrating).map(|()| Progress::Done);
+        }
+        let wave = app.require::<WaveSpec>(&params.wave).await?;
+        let session = Session::open(app, &wave.spec, &import).await?;
+        if matches!(step, MigrateStep::Hold | MigrateStep::FinalDelta | MigrateStep::Reconcile) {
+            require_not_paused(operation)?;
+        }
+        match step {
+            MigrateStep::Hold => {
+                start_pause(operation);
+                session.target.set_state(ImportState::Held).await.map_err(failed)?;
+                if session.legacy.set_state(LegacyState::Sealed).await.map_err(failed)? > 0 {
+                    return Ok(Progress::Waiting);
+                }
+                operation.status.log("held", "the legacy system has sealed the wave", Timestamp::now());
+            }
+            MigrateStep::Switch => {
+                session.target.set_state(ImportState::Live).await.map_err(failed)?;
+                end_pause(operation, wave.spec.application.as_str());
+            }
+            MigrateStep::Release => set_phase(ctx, wave, WavePhase::Migrated)?,
+            _ => {
+                let event = if matches!(step, MigrateStep::Preload | MigrateStep::FinalDelta) { "loaded" } else { "reconciled" };
+                return run_job(app, operation, event, |progress, reporter| transfer(session, import, step, progress, reporter)).await;
+            }
+        }
+        Ok(Progress::Done)
+    }
+
+    async fn undo(ctx: &mut Context, params: &MigrateWave, step: MigrateStep) -> ApiResult<()> {
+        let (wave, import) = (ctx.app.require::<WaveSpec>(&params.wave).await?, import_name(&params.wave, &ctx.operation_uid));
+        match step {
+            MigrateStep::Start if wave.status.import == import => set_phase(ctx, wave, WavePhase::Planned),
+            MigrateStep::Preload => {
+                let target = Session::open(&ctx.app, &wave.spec, &import).await?.target;
+                target.set_state(ImportState::Discarded).await.map_err(failed)?;
+                target.unload().await.map_err(failed)
+            }
+            // Before the point of no return, no unit can make the import live.
+            MigrateStep::Hold => {
+                let session = Session::open(&ctx.app, &wave.spec, &import).await?;
+                let (legacy, target) = tokio::join!(session.legacy.set_state(LegacyState::Open), session.target.set_state(ImportState::Discarded));
+                legacy.and(target).map_err(failed)
+            }
+            _ => Ok(()),
+        }
+    }
+}
+
+/// Loads an extract, reconciles it, or both.
+async fn transfer(session: Session, import: String, step: MigrateStep, mut progress: WaveProgress, mut reporter: Reporter) -> Result<Outcome, Error> {
+    let stage = match step {
+        MigrateStep::Preload | MigrateStep::Verify => "full",
+        MigrateStep::CatchUp => "catch-up",
+        _ => "final",
+    };
+    let (extract, _dir) = session.legacy.extract(&format!("{import}-{stage}"), progress.reconciled_through, &session.spec.mapping).await?;
+    if step == MigrateStep::Preload {
+        session.target.set_state(ImportState::Loading).await?;
+    }
+    if matches!(step, MigrateStep::Preload | MigrateStep::CatchUp | MigrateStep::FinalDelta) {
+        let report = load(&extract, &session.target, false, &mut reporter).await?;
+        let (read, loaded) = report.iter().fold((0, 0), |(read, loaded), it| (read + it.read, loaded + it.loaded));
+        progress.breaks.append(&mut reporter.breaks);
+        if step == MigrateStep::Preload {
+            if read == 0 {
+                return Err(Error(format!("the legacy system has no records for {}", session.spec.selector)));
+            }
+            progress.loaded = report;
+        }
+        if step != MigrateStep::CatchUp {
+            let summary = format!("{read} records up to position {}, of which {} were rejected", extract.position, read - loaded);
+            return Ok(Outcome { progress, summary, ..Outcome::default() });
+        }
+    }
+    session.reconcile(&extract, Scope::Takeover, progress, &mut reporter).await
+}

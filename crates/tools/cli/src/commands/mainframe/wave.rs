@@ -1,0 +1,105 @@
+//! `dujiang mainframe wave`: plans, starts, shows and takes back a wave.
+
+use std::path::PathBuf;
+
+use dujiang_api::operation::{Operation, OperationSpec};
+use dujiang_api::resource::API_VERSION;
+use dujiang_api::{AppId, Kind as _};
+use dujiang_client::Method;
+use dujiang_devcluster::Failure;
+use dujiang_migration::Mapping;
+use dujiang_waves::{FallBack, MigrateWave, WaveProgress, WaveSpec};
+use serde_json::{Value, json};
+
+use super::report;
+use crate::context::Context;
+use crate::operations::{self, StartOptions};
+use crate::output::{self, Format};
+
+#[derive(Debug, clap::Subcommand)]
+pub(super) enum Command {
+    /// Create a wave, or replace its mapping
+    #[command(after_help = "Example:\n  dujiang mainframe wave plan emei --application bank --source group-core-prod-zos --selector 0002 --mapping mapping.yaml")]
+    Plan {
+        /// The wave's name
+        name: String,
+        /// The application that takes the customers over
+        #[arg(long)]
+        application: AppId,
+        /// The legacy system; see `dujiang get externalsystems`
+        #[arg(long)]
+        source: String,
+        /// The group of customers, in the legacy system's terms
+        #[arg(long)]
+        selector: String,
+        /// The mapping
+        #[arg(long, value_name = "FILE")]
+        mapping: PathBuf,
+        /// Output format
+        #[arg(short, long, value_enum, default_value_t)]
+        output: Format,
+    },
+    /// Request the cutover; another user must approve it
+    #[command(after_help = "Example:\n  dujiang mainframe wave start emei")]
+    Start(Request),
+    /// Request the return to the legacy system; another user must approve it
+    #[command(after_help = "Example:\n  dujiang mainframe wave fall-back emei")]
+    FallBack(Request),
+    /// Show the progress, totals and breaks of a wave's latest operation
+    #[command(after_help = "Example:\n  dujiang mainframe wave status emei")]
+    Status {
+        /// The wave
+        name: String,
+        /// Output format
+        #[arg(short, long, value_enum, default_value_t)]
+        output: Format,
+    },
+}
+
+#[derive(Debug, clap::Args)]
+pub(super) struct Request {
+    /// The wave
+    name: String,
+    #[command(flatten)]
+    options: StartOptions,
+}
+
+pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
+    let client = context.client()?;
+    let waves = client.resources::<WaveSpec>();
+    match command {
+        Command::Plan { name, application, source, selector, mapping, output } => {
+            let mapping = Mapping::read(mapping).map_err(Failure::usage)?;
+            let spec = WaveSpec { application: application.clone(), source: source.clone(), selector: selector.clone(), mapping };
+            let document = json!({"apiVersion": API_VERSION, "kind": WaveSpec::KIND, "metadata": {"name": name}, "spec": spec});
+            let stored: Value = context.call(client.request(Method::PUT, &format!("/v1/waves/{name}")).body(&document).json())?;
+            if *output == Format::Json { output::json(&stored) } else { output::line(format_args!("wave/{name} planned")) }
+        }
+        Command::Start(Request { name, options }) | Command::FallBack(Request { name, options }) => {
+            let (wave, generation) = (name.clone(), context.call(waves.get(name))?.metadata.generation);
+            let spec = match command {
+                Command::Start(_) => OperationSpec::new(&MigrateWave { wave, generation }),
+                _ => OperationSpec::new(&FallBack { wave, generation }),
+            };
+            operations::start(&spec, options, context)
+        }
+        Command::Status { name, output } => {
+            let (status, mut operation) = (context.call(waves.get(name))?.status, None);
+            if !status.operation.is_empty() {
+                operation = context.call(client.get_opt::<Operation>(&format!("/v1/operations/{}", status.operation)))?;
+            }
+            let result = operation.as_ref().and_then(|it| serde_json::from_value::<WaveProgress>(it.status.result.clone()?).ok());
+            if *output == Format::Json {
+                return output::json(&json!({"status": status, "progress": result}));
+            }
+            output::line(format_args!("{name} is {}", json!(status.phase).as_str().unwrap_or_default()))?;
+            let Some((operation, result)) = operation.zip(result) else { return Ok(()) };
+            let step = operation.status.step.as_ref().map(|step| format!(", step {} {}", step.name, result.activity));
+            output::line(format_args!("{} {}{}", operation.name(), operations::state(&operation), step.unwrap_or_default()))?;
+            if result.reconciliation.counts.is_empty() {
+                return report::print_breaks(&result.breaks);
+            }
+            report::print_reconciliation(&result.reconciliation, &result.breaks)
+        }
+    }
+}
