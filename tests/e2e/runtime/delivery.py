@@ -194,7 +194,5 @@ class Standards(unittest.TestCase):
         for enforcement in "audit", "warn", "enforce":
             cluster.apply("Standard", "fragile", **{**standard, "enforcement": enforcement})
         self.assertIn("cannot be evaluated", new.deploy(status=EXIT_REJECTED, owner="suite", env={"A": "b"}))
-        request = json.loads(dujiang("standards", "set", "fragile", "audit", "-o", "json"))
-        dujiang("approve", request["metadata"]["name"], "--yes", "--identity", approver)
-        dujiang("operation", "watch", request["metadata"]["name"])
+        dujiang("standards", "set", "fragile", "audit")
         new.deploy(owner="suite", env={"A": "b"})

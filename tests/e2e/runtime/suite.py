@@ -21,8 +21,9 @@ from contract import Contract
 from delivery import Pipelines, Rollouts, Standards
 from failures import Failures
 from forge import Forge
+from migration import CardDemo, Imports, Waves
 
-__all__ = ["Contract", "Failures", "Forge", "Pipelines", "Rollouts", "Standards"]
+__all__ = ["CardDemo", "Contract", "Failures", "Forge", "Imports", "Pipelines", "Rollouts", "Standards", "Waves"]
 
 
 class TimedResult(unittest.TextTestResult):

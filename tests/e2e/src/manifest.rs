@@ -55,14 +55,18 @@ pub(crate) fn manifest(networks: &Networks, lists: Option<&[&str]>) -> String {
     port: 9000
     routes:
       - {{ prefix: /v1/customers/, key: {{ in: segment, form: hash }} }}
-      - {{ prefix: /v1/accounts/, key: {{ in: segment, form: {{ numeric: {{ length: 18, check_digit: iso7064-mod11-10 }} }} }} }}
-      - {{ prefix: /v1/messages/, key: {{ in: segment, form: {{ numeric: {{ length: 18, check_digit: iso7064-mod11-10 }} }} }} }}
+      - {{ prefix: /v1/accounts/, key: {{ in: segment, form: {{ numeric: {{ length: 18, check_digit: iso7064-mod11-10 }} }} }}, aliases: true }}
+      - {{ prefix: /v1/messages/, key: {{ in: segment, form: {{ numeric: {{ length: 18, check_digit: iso7064-mod11-10 }} }} }}, aliases: true }}
+      - {{ prefix: /v1/aliases/, key: {{ in: segment, form: hash }} }}
+      - {{ prefix: /v1/imports/, key: {{ in: segment, form: {{ numeric: {{ length: 6 }} }} }} }}
       - {{ prefix: /v1/products/, key: {{ in: segment, form: hash }} }}
       - {{ prefix: /v1/rates/, key: {{ in: segment, form: hash }} }}
       - {{ prefix: /v1/members/, key: {{ in: segment, form: hash }} }}
       - {{ prefix: /, key: {{ in: none }} }}
     hooks:
       split: {{ prepare: public.prepare_split, cleanup: public.clean_up_split }}
+      import:
+        token: {{ scopes: [imports:read, imports:write, cash:write], claims: {{ principal_type: channel, member: \"0000\" }} }}
       workload: [dujiang-bank-tools, hook, workload]
       checker: [dujiang-bank-tools, hook, checker]
       loss_decoder: [dujiang-bank-tools, hook, loss-decoder]

@@ -6,14 +6,15 @@ use axum::Router;
 use dujiang_api::import::AliasTarget;
 use dujiang_routing::slot_of;
 use dujiang_sdk::{
-    AliasQuery, Application, Claims, Code, Failure, Message, MessageOutcome, Migration, Transaction, Unit, UnitContext,
+    AliasQuery, Application, Claims, Code, Failure, Message, MessageOutcome, Migration, Transaction, Unit,
+    UnitContext,
 };
 use jiff::civil::{Date, Time};
 use prometheus_client::registry::Registry;
 
-use crate::api::{imports, openapi};
 use crate::api::routes::{instance_router, router};
 use crate::api::state::ApiState;
+use crate::api::{imports, openapi};
 use crate::catalog::changes::{self, CATALOG_MESSAGE};
 use crate::clearing::adapter::ClearingConfig;
 use crate::common::broadcast::log_rejection;

@@ -9,7 +9,7 @@ use dujiang_release::project::Project;
 use crate::digest::file_error;
 
 pub(crate) const METADATA_BYTES_MAX: u64 = 32 << 20;
-pub(crate) const FILES_MAX: usize = 100_000;
+const FILES_MAX: usize = 100_000;
 pub(crate) const METADATA_DIR: &str = ".dujiang/";
 
 /// Fails if a path leads out of the project through a link, with which a commit could package files of the build host.
@@ -46,4 +46,3 @@ pub(crate) fn list_files(dir: &Path, project: &Project) -> Result<BTreeSet<Strin
     }
     Ok(files)
 }
-

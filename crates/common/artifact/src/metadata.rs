@@ -10,8 +10,8 @@ use dujiang_release::release::{Provenance, TestSummary, is_commit};
 use serde_json::{Value, json};
 
 use crate::digest::{file_error, sha256_of_file};
-use crate::junit::summarize_tests;
 use crate::files::{METADATA_BYTES_MAX, check_inside, list_files};
+use crate::junit::summarize_tests;
 
 const PROVENANCE_FILE: &str = "provenance.json";
 const SBOM_FILE: &str = "sbom.cdx.json";

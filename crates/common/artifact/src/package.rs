@@ -10,7 +10,7 @@ use dujiang_release::project::{Project, is_inside};
 use tar::{Archive, Builder, Entry, Header};
 
 use crate::digest::file_error;
-use crate::files::{FILES_MAX, METADATA_BYTES_MAX, METADATA_DIR, list_files};
+use crate::files::{METADATA_BYTES_MAX, METADATA_DIR, list_files};
 use crate::metadata::Metadata;
 
 /// The largest package.

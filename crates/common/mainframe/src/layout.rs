@@ -340,7 +340,8 @@ impl Layout {
     /// Reads a copybook. Members are looked up in its directory, and then in `include`.
     pub fn read(path: &Path, include: &[PathBuf]) -> Result<Self, String> {
         let text = read_text(path).map_err(|error| format!("cannot read {}: {error}", path.display()))?;
-        let dirs: Vec<&Path> = path.parent().into_iter().chain(include.iter().map(PathBuf::as_path)).collect();
+        let dirs: Vec<&Path> =
+            path.parent().into_iter().chain(include.iter().map(PathBuf::as_path)).collect();
         let library = |member: &str| find_member(member, &dirs);
         Self::parse(&path.display().to_string(), &text, &library).map_err(|error| error.to_string())
     }
@@ -365,6 +366,7 @@ fn read_text(path: &Path) -> std::io::Result<String> {
 
 /// The text of a `COPY` member in the first directory that has it, under any of the usual extensions.
 pub fn find_member(member: &str, dirs: &[&Path]) -> Option<String> {
-    let names = [member.to_owned(), member.to_lowercase()].map(|name| EXTENSIONS.map(|extension| format!("{name}{extension}")));
+    let names = [member.to_owned(), member.to_lowercase()]
+        .map(|name| EXTENSIONS.map(|extension| format!("{name}{extension}")));
     dirs.iter().find_map(|dir| names.as_flattened().iter().find_map(|name| read_text(&dir.join(name)).ok()))
 }

@@ -24,4 +24,6 @@ pub use codec::{Codec, CodecOptions, FieldError};
 pub use framing::{Framing, RecordFormat};
 pub use layout::{Layout, LayoutRow, find_member};
 pub use source::CopybookError;
-pub use stream::{DecodeObserver, OutputFormat, Reject, StreamError, Totals, decode, encode, for_each_record};
+pub use stream::{
+    DecodeObserver, OutputFormat, Reject, StreamError, Totals, decode, encode, for_each_record,
+};

@@ -160,7 +160,12 @@ pub fn decode(
         if let Err(error) = decoder.decode(&record, framing.fixed_length().is_none(), &mut out) {
             out.truncate(start);
             totals.rejected += 1;
-            observer.reject(Reject::new(totals.written + totals.rejected, &record, reader.position, error))?;
+            observer.reject(Reject::new(
+                totals.written + totals.rejected,
+                &record,
+                reader.position,
+                error,
+            ))?;
             observer.progress(totals);
             continue;
         }
@@ -198,7 +203,8 @@ pub fn for_each_record(
     mut visit: impl FnMut(u64, Result<Value, Reject>) -> io::Result<()>,
 ) -> Result<(), StreamError> {
     check_length(codec, framing)?;
-    let (mut reader, mut decoder) = (RecordReader::new(input, framing, codec.record_length()), Decoder::new(codec));
+    let (mut reader, mut decoder) =
+        (RecordReader::new(input, framing, codec.record_length()), Decoder::new(codec));
     let (mut record, mut json, mut number) = (Vec::new(), Vec::new(), 0);
     while reader.next(&mut record)? {
         number += 1;

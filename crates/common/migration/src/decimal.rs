@@ -16,10 +16,14 @@ impl Decimal {
     pub(crate) fn parse(text: &str) -> Option<Self> {
         let (sign, digits) = text.strip_prefix('-').map_or((1, text), |digits| (-1, digits));
         let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
-        if whole.is_empty() || whole.trim_start_matches('0').len() > WHOLE_DIGITS_MAX || fraction.len() > DECIMALS {
+        if whole.is_empty()
+            || whole.trim_start_matches('0').len() > WHOLE_DIGITS_MAX
+            || fraction.len() > DECIMALS
+        {
             return None;
         }
-        let mut digits = whole.chars().chain(fraction.chars()).chain(std::iter::repeat_n('0', DECIMALS - fraction.len()));
+        let mut digits =
+            whole.chars().chain(fraction.chars()).chain(std::iter::repeat_n('0', DECIMALS - fraction.len()));
         Some(Self(sign * digits.try_fold(0, |sum, digit| Some(sum * 10 + i128::from(digit.to_digit(10)?)))?))
     }
 
@@ -37,7 +41,8 @@ impl Decimal {
         let digits = format!("{:0>width$}", self.0.unsigned_abs(), width = DECIMALS + 1);
         let (whole, fraction) = digits.split_at(digits.len() - DECIMALS);
         let fraction = &fraction[..fraction.trim_end_matches('0').len().max(decimals_min)];
-        [if self.0 < 0 { "-" } else { "" }, whole, if fraction.is_empty() { "" } else { "." }, fraction].concat()
+        [if self.0 < 0 { "-" } else { "" }, whole, if fraction.is_empty() { "" } else { "." }, fraction]
+            .concat()
     }
 }
 
@@ -66,10 +71,17 @@ mod tests {
 
     #[test]
     fn parses_and_formats_exactly() {
-        for (text, expected) in [("0", "0.00"), ("-0.5", "-0.50"), ("007.017500", "7.0175"), ("999999999999999999.01", "999999999999999999.01")] {
+        for (text, expected) in [
+            ("0", "0.00"),
+            ("-0.5", "-0.50"),
+            ("007.017500", "7.0175"),
+            ("999999999999999999.01", "999999999999999999.01"),
+        ] {
             assert_eq!(Decimal::parse(text).unwrap().to_string(), expected);
         }
-        for invalid in ["", "-", ".5", "1e3", "+1", "1.2.3", "1 ", "一", "1000000000000000000", "0.0000000000001"] {
+        for invalid in
+            ["", "-", ".5", "1e3", "+1", "1.2.3", "1 ", "一", "1000000000000000000", "0.0000000000001"]
+        {
             assert_eq!(Decimal::parse(invalid), None, "{invalid}");
         }
     }

@@ -12,17 +12,24 @@ use crate::template::{Tables, Values};
 pub async fn export(mapping: &Mapping, target: &Target) -> Result<(Vec<u8>, u64), Error> {
     let rule = mapping.fallback.as_ref().ok_or_else(|| "the mapping has no `fallback`".to_owned())?;
     let (templates, mut lines) = (parse_fields(&rule.fields)?, String::new());
-    let tables: Tables = mapping.lookups.iter().map(|(name, table)| (name.clone(), table.values.clone().into_iter().collect())).collect();
+    let tables: Tables = mapping
+        .lookups
+        .iter()
+        .map(|(name, table)| (name.clone(), table.values.clone().into_iter().collect()))
+        .collect();
     target
         .export(|change| {
             let values: Values = change.into_iter().collect();
-            let items = templates.iter().map(|(name, template)| Ok((name.clone(), Value::String(template.render(&values, &tables)?))));
+            let items = templates.iter().map(|(name, template)| {
+                Ok((name.clone(), Value::String(template.render(&values, &tables)?)))
+            });
             lines.push_str(&Value::Object(items.collect::<Result<Map<_, _>, String>>()?).to_string());
             lines.push('\n');
             Ok(())
         })
         .await?;
     let ((codec, framing), mut dataset) = (mapping.open(&rule.dataset)?, Vec::new());
-    let totals = encode((&codec, framing), lines.as_bytes(), &mut dataset, &|_| {}).map_err(|error| format!("{}: {error}", rule.dataset))?;
+    let totals = encode((&codec, framing), lines.as_bytes(), &mut dataset, &|_| {})
+        .map_err(|error| format!("{}: {error}", rule.dataset))?;
     Ok((dataset, totals.written))
 }

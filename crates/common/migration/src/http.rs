@@ -34,12 +34,25 @@ impl Endpoints {
     }
 
     /// Returns the first response that is final: neither 5xx nor 429.
-    pub async fn send(&self, method: Method, path: &str, key: Option<&str>, body: Option<(&str, Vec<u8>)>) -> Result<Response, Error> {
-        let (started, key) = (Instant::now(), key.map_or_else(|| uuid::Uuid::now_v7().to_string(), str::to_owned));
+    pub async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        key: Option<&str>,
+        body: Option<(&str, Vec<u8>)>,
+    ) -> Result<Response, Error> {
+        let (started, key) =
+            (Instant::now(), key.map_or_else(|| uuid::Uuid::now_v7().to_string(), str::to_owned));
         loop {
             let failures = self.failures.load(Ordering::Relaxed);
-            let url = failures.checked_rem(self.urls.len()).map(|index| &self.urls[index]).ok_or_else(|| "there is no gateway".to_owned())?;
-            let mut request = self.client.request(method.clone(), format!("{url}{path}")).header(HEADER_IDEMPOTENCY_KEY, &key);
+            let url = failures
+                .checked_rem(self.urls.len())
+                .map(|index| &self.urls[index])
+                .ok_or_else(|| "there is no gateway".to_owned())?;
+            let mut request = self
+                .client
+                .request(method.clone(), format!("{url}{path}"))
+                .header(HEADER_IDEMPOTENCY_KEY, &key);
             if let Some(token) = &self.token {
                 request = request.bearer_auth(token);
             }
@@ -47,7 +60,12 @@ impl Endpoints {
                 request = request.header(CONTENT_TYPE, *media_type).body(body.clone());
             }
             let cause = match request.send().await {
-                Ok(response) if !response.status().is_server_error() && response.status() != StatusCode::TOO_MANY_REQUESTS => return Ok(response),
+                Ok(response)
+                    if !response.status().is_server_error()
+                        && response.status() != StatusCode::TOO_MANY_REQUESTS =>
+                {
+                    return Ok(response);
+                }
                 Ok(response) => describe(response).await,
                 Err(error) => chain(&error),
             };
@@ -60,20 +78,32 @@ impl Endpoints {
     }
 
     /// Like [`Self::send`], but any status other than 2xx is an error.
-    pub async fn require(&self, method: Method, path: &str, body: Option<(&str, Vec<u8>)>) -> Result<Response, Error> {
+    pub async fn require(
+        &self,
+        method: Method,
+        path: &str,
+        body: Option<(&str, Vec<u8>)>,
+    ) -> Result<Response, Error> {
         let response = self.send(method, path, None, body).await?;
         if response.status().is_success() { Ok(response) } else { Err(Error(describe(response).await)) }
     }
 
     /// Exchanges JSON. A `GET` has no body.
-    pub async fn call<T: DeserializeOwned>(&self, method: Method, path: &str, body: &(impl Serialize + Sync)) -> Result<T, Error> {
+    pub async fn call<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        path: &str,
+        body: &(impl Serialize + Sync),
+    ) -> Result<T, Error> {
         let body = serde_json::to_vec(body).map_err(|error| error.to_string())?;
         let body = (method != Method::GET).then_some(("application/json", body));
         // A response can be cut off by the failure that the retries are for.
         let mut attempts = 0..2;
         loop {
             match self.require(method.clone(), path, body.clone()).await?.json().await {
-                Err(error) if attempts.next().is_none() => return Err(Error(format!("invalid response to {method} {path}: {}", chain(&error)))),
+                Err(error) if attempts.next().is_none() => {
+                    return Err(Error(format!("invalid response to {method} {path}: {}", chain(&error))));
+                }
                 Err(_) => {}
                 Ok(value) => return Ok(value),
             }
@@ -83,5 +113,8 @@ impl Endpoints {
 
 async fn describe(response: Response) -> String {
     let (status, path) = (response.status(), response.url().path().to_owned());
-    response.json::<Problem>().await.map_or_else(|_| format!("{path} responds with {status}"), |problem| problem.detail)
+    response
+        .json::<Problem>()
+        .await
+        .map_or_else(|_| format!("{path} responds with {status}"), |problem| problem.detail)
 }

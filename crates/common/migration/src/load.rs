@@ -29,19 +29,40 @@ pub struct TypeLoad {
 /// Sends an extract's records to an import in the state `loading` or `held`. It can be repeated after any failure.
 ///
 /// A dry run needs no import and changes nothing.
-pub async fn load(extract: &Extract, target: &Target, dry_run: bool, observer: &mut dyn Observer<Rejection>) -> Result<LoadReport, Error> {
-    let (types, header) = (target.types().await?, RecordBatch { position: extract.position, dry_run, ..RecordBatch::default() });
+pub async fn load(
+    extract: &Extract,
+    target: &Target,
+    dry_run: bool,
+    observer: &mut dyn Observer<Rejection>,
+) -> Result<LoadReport, Error> {
+    let (types, header) = (
+        target.types().await?,
+        RecordBatch { position: extract.position, dry_run, ..RecordBatch::default() },
+    );
     let (mut chunks, mut report) = (extract.stream(&types), BTreeMap::new());
     while let Some(chunk) = chunks.recv().await.transpose()? {
         let (kind, mut rejections) = (&types[chunk.kind], chunk.rejections);
-        let counts = report.entry(chunk.kind).or_insert_with(|| TypeLoad { kind: kind.name.clone(), ..TypeLoad::default() });
-        let (origins, records): (Vec<_>, Vec<_>) = chunk.records.into_iter().map(|(number, record)| ((number, key_of(&kind.key, &record)), record)).unzip();
+        let counts = report
+            .entry(chunk.kind)
+            .or_insert_with(|| TypeLoad { kind: kind.name.clone(), ..TypeLoad::default() });
+        let (origins, records): (Vec<_>, Vec<_>) = chunk
+            .records
+            .into_iter()
+            .map(|(number, record)| ((number, key_of(&kind.key, &record)), record))
+            .unzip();
         let rejected = target.load(kind, &header, records).await?;
         counts.read += (origins.len() + rejections.len()) as u64;
         counts.loaded += (origins.len() - rejected.len()) as u64;
         rejections.extend(rejected.into_iter().map(|(index, reason)| {
             let (record, key) = origins[index].clone();
-            Rejection { kind: kind.name.clone(), dataset: chunk.dataset.clone(), record, key: Some(key), reason, undecodable: None }
+            Rejection {
+                kind: kind.name.clone(),
+                dataset: chunk.dataset.clone(),
+                record,
+                key: Some(key),
+                reason,
+                undecodable: None,
+            }
         }));
         for rejection in rejections {
             *counts.rejected.entry(rejection.reason.clone()).or_default() += 1;

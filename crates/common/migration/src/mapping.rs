@@ -74,6 +74,8 @@ pub struct LookupTable {
     /// The dataset. In a wave, a delta must contain the entries that its records need.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub dataset: Option<String>,
+    /// Like the conditions of a record rule.
+    pub when: BTreeMap<String, String>,
     /// The template of an entry's key.
     pub key: String,
     /// The template of its value.
@@ -155,25 +157,43 @@ pub struct ReplayRequest {
 impl Dataset {
     /// The codec and framing for a layout. The error names the invalid convention.
     pub fn open(&self, layout: Layout) -> Result<(Codec, Framing), String> {
-        let options = CodecOptions { selections: self.select.clone(), has_full_tables: self.full_tables, has_full_range_binary: self.trunc_bin };
+        let options = CodecOptions {
+            selections: self.select.clone(),
+            has_full_tables: self.full_tables,
+            has_full_range_binary: self.trunc_bin,
+        };
         let codec = Codec::new(layout, CodePage::load(self.code_page.unwrap_or(37))?, &options)?;
         let format = match (self.records.as_deref().unwrap_or("fixed"), self.record_length) {
-            (_, Some(length)) if !(1..=1 << 20).contains(&length) => return Err("record_length: must be between 1 and 1048576".to_owned()),
-            ("fixed", length) => RecordFormat::Fixed(length.map_or(codec.record_length(), |length| length as usize)),
+            (_, Some(length)) if !(1..=1 << 20).contains(&length) => {
+                return Err("record_length: must be between 1 and 1048576".to_owned());
+            }
+            ("fixed", length) => {
+                RecordFormat::Fixed(length.map_or(codec.record_length(), |length| length as usize))
+            }
             ("rdw", _) => RecordFormat::Variable,
             ("bdw", _) => RecordFormat::Blocked,
             _ => return Err("records: must be fixed, rdw or bdw".to_owned()),
         };
-        Ok((codec, Framing { format, excludes_header: self.length_excludes_header, is_little_endian: self.little_endian }))
+        Ok((
+            codec,
+            Framing {
+                format,
+                excludes_header: self.length_excludes_header,
+                is_little_endian: self.little_endian,
+            },
+        ))
     }
 }
 
 impl Mapping {
     /// Reads a YAML file with its copybooks, and validates it.
     pub fn read(path: &Path) -> Result<Self, String> {
-        let read = |path: &Path| std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()));
+        let read = |path: &Path| {
+            std::fs::read(path).map_err(|error| format!("cannot read {}: {error}", path.display()))
+        };
         let text = |path: &Path| read(path).map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
-        let mut mapping: Self = serde_saphyr::from_str(&text(path)?).map_err(|error| format!("{}: {error}", path.display()))?;
+        let mut mapping: Self =
+            serde_saphyr::from_str(&text(path)?).map_err(|error| format!("{}: {error}", path.display()))?;
         let copybooks = RefCell::new(std::mem::take(&mut mapping.copybooks));
         for Dataset { copybook, .. } in mapping.datasets.values() {
             let file = path.with_file_name(copybook);
@@ -193,9 +213,17 @@ impl Mapping {
     }
 
     fn layout(&self, name: &str) -> Result<(&Dataset, Layout), String> {
-        let unknown = || format!("there is no dataset {name:?}{}", suggestion(name, self.datasets.keys().map(String::as_str)));
+        let unknown = || {
+            format!(
+                "there is no dataset {name:?}{}",
+                suggestion(name, self.datasets.keys().map(String::as_str))
+            )
+        };
         let dataset = self.datasets.get(name).ok_or_else(unknown)?;
-        let text = self.copybooks.get(&dataset.copybook).ok_or_else(|| format!("copybooks lacks {:?}", dataset.copybook))?;
+        let text = self
+            .copybooks
+            .get(&dataset.copybook)
+            .ok_or_else(|| format!("copybooks lacks {:?}", dataset.copybook))?;
         let layout = Layout::parse(&dataset.copybook, text, &|member| self.copybooks.get(member).cloned());
         Ok((dataset, layout.map_err(|error| error.to_string())?))
     }
@@ -213,22 +241,41 @@ impl Mapping {
     }
 
     /// The lookup tables that valid templates use.
-    pub(crate) fn tables_of<'t>(&self, templates: impl Iterator<Item = &'t String>) -> Vec<(&String, &LookupTable)> {
+    pub(crate) fn tables_of<'t>(
+        &self,
+        templates: impl Iterator<Item = &'t String>,
+    ) -> Vec<(&String, &LookupTable)> {
         let templates: Vec<Template> = templates.filter_map(|text| Template::parse(text).ok()).collect();
-        let used: Vec<&str> = templates.iter().flat_map(Template::inputs).flat_map(|(_, tables)| tables).collect();
+        let used: Vec<&str> =
+            templates.iter().flat_map(Template::inputs).flat_map(|(_, tables)| tables).collect();
         self.lookups.iter().filter(|(name, _)| used.contains(&name.as_str())).collect()
     }
 
     /// Checks templates against the items of a dataset, or against nothing.
-    fn check<'t>(&self, place: &str, dataset: Option<&str>, templates: impl IntoIterator<Item = &'t String>) -> Result<(), String> {
-        let rows = dataset.map(|name| self.layout(name).map(|(_, layout)| layout.rows())).transpose().map_err(|error| format!("{place}: {error}"))?;
+    fn check<'t>(
+        &self,
+        place: &str,
+        dataset: Option<&str>,
+        templates: impl IntoIterator<Item = &'t String>,
+    ) -> Result<(), String> {
+        let rows = dataset
+            .map(|name| self.layout(name).map(|(_, layout)| layout.rows()))
+            .transpose()
+            .map_err(|error| format!("{place}: {error}"))?;
         for text in templates {
-            for (field, tables) in Template::parse(text).map_err(|error| format!("{place}: {error}"))?.inputs() {
+            for (field, tables) in
+                Template::parse(text).map_err(|error| format!("{place}: {error}"))?.inputs()
+            {
                 let name = field.split('(').next().unwrap_or(field);
                 if let Some(rows) = &rows {
                     match rows.iter().filter(|row| row.name == name).count() {
                         1 => {}
-                        0 => return Err(format!("{place}: the copybook has no {name}{}", suggestion(name, rows.iter().map(|row| row.name.as_str())))),
+                        0 => {
+                            return Err(format!(
+                                "{place}: the copybook has no {name}{}",
+                                suggestion(name, rows.iter().map(|row| row.name.as_str()))
+                            ));
+                        }
                         _ => return Err(format!("{place}: the copybook has several {name}; rename one")),
                     }
                 }
@@ -243,16 +290,28 @@ impl Mapping {
     /// Checks everything that needs neither data nor the application.
     pub fn validate(&self) -> Result<(), String> {
         for name in self.datasets.keys() {
-            if name.starts_with('.') || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte)) {
-                return Err(format!("datasets: {name:?} must be a file name of letters, digits, '.', '_' and '-'"));
+            if name.starts_with('.')
+                || !name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+            {
+                return Err(format!(
+                    "datasets: {name:?} must be a file name of letters, digits, '.', '_' and '-'"
+                ));
             }
             self.open(name)?;
         }
         for (name, table) in &self.lookups {
-            self.check(&format!("lookups.{name}"), table.dataset.as_deref(), [&table.key, &table.value])?;
+            self.check(
+                &format!("lookups.{name}"),
+                table.dataset.as_deref(),
+                table.when.keys().chain([&table.key, &table.value]),
+            )?;
         }
         for (index, rule) in self.records.iter().enumerate() {
-            self.check(&format!("records[{index}]"), Some(&rule.dataset), rule.when.keys().chain(rule.fields.values()))?;
+            self.check(
+                &format!("records[{index}]"),
+                Some(&rule.dataset),
+                rule.when.keys().chain(rule.fields.values()),
+            )?;
         }
         if let Some(rule) = &self.fallback {
             self.check("fallback", Some(&rule.dataset), [])?;
@@ -261,7 +320,10 @@ impl Mapping {
         if let Some(rule) = &self.replay {
             self.check("replay", Some(&rule.dataset), rule.templates())?;
         }
-        let is_invalid = |it: &BreakExplanation| it.reason.trim().is_empty() || it.up_to.as_ref().is_some_and(|limit| Decimal::parse(limit).is_none());
+        let is_invalid = |it: &BreakExplanation| {
+            it.reason.trim().is_empty()
+                || it.up_to.as_ref().is_some_and(|limit| Decimal::parse(limit).is_none())
+        };
         match self.explained.iter().position(is_invalid) {
             Some(index) => Err(format!("explained[{index}]: needs a reason, and `up_to` must be a decimal")),
             None if self.records.is_empty() => Err("records: at least one rule is required".to_owned()),

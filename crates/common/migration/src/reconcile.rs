@@ -83,13 +83,28 @@ impl Reconciliation {
         let verdict = |name, holds, detail| Verdict { name, holds: Some(holds), unknown: false, detail };
         let breaks = format!("{} unexplained, {} explained", self.unexplained, self.explained);
         let counts = self.counts.iter().map(|(kind, (read, found))| {
-            verdict(format!("{kind} records"), read == found, format!("{read} read = {found} loaded + {} rejected or missing", read - found))
+            verdict(
+                format!("{kind} records"),
+                read == found,
+                format!("{read} read = {found} loaded + {} rejected or missing", read - found),
+            )
         });
-        let residuals = self.residuals.iter().map(|(name, sum)| verdict(format!("{name} is zero"), is_zero(sum), sum.clone()));
+        let residuals = self
+            .residuals
+            .iter()
+            .map(|(name, sum)| verdict(format!("{name} is zero"), is_zero(sum), sum.clone()));
         let totals = self.totals.iter().map(|Total { kind, field, group, source, target, difference }| {
-            verdict(format!("{kind} {field}: {group}"), is_zero(difference), format!("source {source}, target {target}, difference {difference}"))
+            verdict(
+                format!("{kind} {field}: {group}"),
+                is_zero(difference),
+                format!("source {source}, target {target}, difference {difference}"),
+            )
         });
-        std::iter::once(verdict("no unexplained break".to_owned(), self.unexplained == 0, breaks)).chain(counts).chain(residuals).chain(totals).collect()
+        std::iter::once(verdict("no unexplained break".to_owned(), self.unexplained == 0, breaks))
+            .chain(counts)
+            .chain(residuals)
+            .chain(totals)
+            .collect()
     }
 }
 
@@ -110,22 +125,36 @@ impl Comparison<'_> {
         let difference = found.difference.as_deref().and_then(Decimal::parse).map(Decimal::abs);
         let explanation = self.extract.mapping.explained.iter().filter(|_| is_explainable).find(|it| {
             let is_within = |limit: &String| difference.is_some() && difference <= Decimal::parse(limit);
-            (&it.kind, &it.field) == (&found.kind, &found.field) && it.key.as_ref().is_none_or(|key| *key == found.key) && it.up_to.as_ref().is_none_or(is_within)
+            (&it.kind, &it.field) == (&found.kind, &found.field)
+                && it.key.as_ref().is_none_or(|key| *key == found.key)
+                && it.up_to.as_ref().is_none_or(is_within)
         });
         *if explanation.is_some() { &mut self.result.explained } else { &mut self.result.unexplained } += 1;
         self.observer.found(Break { explanation: explanation.map(|it| it.reason.clone()), ..found })
     }
 
     fn add_to_totals(&mut self, (index, kind): (usize, &RecordType), side: usize, record: &Fields) {
-        let amounts: Vec<_> = kind.amounts.iter().map(|name| record.get(name).and_then(|text| Decimal::parse(text)).unwrap_or_default()).collect();
+        let amounts: Vec<_> = kind
+            .amounts
+            .iter()
+            .map(|name| record.get(name).and_then(|text| Decimal::parse(text)).unwrap_or_default())
+            .collect();
         for (grouping, fields) in kind.groupings.iter().enumerate() {
-            let sums = self.sums.entry((index, grouping, key_of(fields, record))).or_insert_with(|| vec![Default::default(); amounts.len()]);
+            let sums = self
+                .sums
+                .entry((index, grouping, key_of(fields, record)))
+                .or_insert_with(|| vec![Default::default(); amounts.len()]);
             sums.iter_mut().zip(&amounts).for_each(|(sum, amount)| sum[side] += *amount);
         }
     }
 
     /// Compares every field that the mapping supplies.
-    fn compare(&mut self, (index, kind): (usize, &RecordType), source: &Fields, target: Option<&Fields>) -> Result<(), Error> {
+    fn compare(
+        &mut self,
+        (index, kind): (usize, &RecordType),
+        source: &Fields,
+        target: Option<&Fields>,
+    ) -> Result<(), Error> {
         let found = |field: &str, source_text: &str, target: &str, difference: Option<Decimal>| Break {
             kind: kind.name.clone(),
             key: key_of(&kind.key, source),
@@ -136,16 +165,25 @@ impl Comparison<'_> {
             explanation: None,
         };
         self.add_to_totals((index, kind), 0, source);
-        let Some(target) = target else { return self.report(found(RECORD, "present", "missing", None), true) };
+        let Some(target) = target else {
+            return self.report(found(RECORD, "present", "missing", None), true);
+        };
         self.add_to_totals((index, kind), 1, target);
-        let omitted = kind.amounts.iter().filter(|name| !source.contains_key(*name) && kind.role == RecordRole::Total).map(|name| (name, "0"));
+        let omitted = kind
+            .amounts
+            .iter()
+            .filter(|name| !source.contains_key(*name) && kind.role == RecordRole::Total)
+            .map(|name| (name, "0"));
         for (name, expected) in source.iter().map(|(name, value)| (name, value.as_str())).chain(omitted) {
             let actual = target.get(name).map_or("", String::as_str);
             if actual == expected {
                 continue;
             }
             let is_number = kind.amounts.contains(name) || kind.numbers.contains(name);
-            let difference = Decimal::parse(actual).zip(Decimal::parse(expected)).filter(|_| is_number).map(|(actual, expected)| actual - expected);
+            let difference = Decimal::parse(actual)
+                .zip(Decimal::parse(expected))
+                .filter(|_| is_number)
+                .map(|(actual, expected)| actual - expected);
             if difference != Some(Decimal::default()) {
                 self.report(found(name, expected, actual, difference), true)?;
             }
@@ -159,24 +197,37 @@ impl Comparison<'_> {
         *counts = (counts.0 + (chunk.records.len() + chunk.rejections.len()) as u64, counts.1 + found as u64);
         self.observer.progress(&kind.name, counts.0);
         for rejection in &chunk.rejections {
-            let key = rejection.key.clone().unwrap_or_else(|| format!("{}#{}", chunk.dataset, rejection.record));
+            let key =
+                rejection.key.clone().unwrap_or_else(|| format!("{}#{}", chunk.dataset, rejection.record));
             let (kind, field, source) = (kind.name.clone(), RECORD.to_owned(), rejection.reason.clone());
-            self.report(Break { kind, key, field, source, target: "rejected".to_owned(), ..Break::default() }, true)?;
+            self.report(
+                Break { kind, key, field, source, target: "rejected".to_owned(), ..Break::default() },
+                true,
+            )?;
         }
         Ok(())
     }
 
     /// Compares the extract's totals, given by type and key, with the sums over all units. An absent one is zero.
-    async fn compare_totals(&mut self, target: &Target, types: &[RecordType], mut expected: BTreeMap<(usize, String), Fields>) -> Result<(), Error> {
+    async fn compare_totals(
+        &mut self,
+        target: &Target,
+        types: &[RecordType],
+        mut expected: BTreeMap<(usize, String), Fields>,
+    ) -> Result<(), Error> {
         let (mut actual, mut residuals) = (BTreeMap::<_, Fields>::new(), BTreeMap::<String, Decimal>::new());
-        let number = |text: &str| Decimal::parse(text).ok_or_else(|| format!("the application reports the invalid total {text:?}"));
+        let number = |text: &str| {
+            Decimal::parse(text).ok_or_else(|| format!("the application reports the invalid total {text:?}"))
+        };
         for unit in target.totals().await? {
             for (name, share) in &unit.residuals {
                 *residuals.entry(name.clone()).or_default() += number(share)?;
             }
             for (index, kind) in types.iter().enumerate() {
                 for share in unit.records.get(&kind.name).into_iter().flatten() {
-                    let sum = actual.entry((index, key_of(&kind.key, share))).or_insert_with(|| key_fields(kind, share));
+                    let sum = actual
+                        .entry((index, key_of(&kind.key, share)))
+                        .or_insert_with(|| key_fields(kind, share));
                     for (name, amount) in share.iter().filter(|(name, _)| kind.amounts.contains(name)) {
                         let mut amount = number(amount)?;
                         amount += sum.get(name).map_or(Ok(Decimal::default()), |earlier| number(earlier))?;
@@ -190,13 +241,28 @@ impl Comparison<'_> {
         }
         for (key, source) in expected {
             let kind = &types[key.0];
-            let zeros = || key_fields(kind, &source).into_iter().chain(kind.amounts.iter().map(|name| (name.clone(), "0".to_owned()))).collect();
+            let zeros = || {
+                key_fields(kind, &source)
+                    .into_iter()
+                    .chain(kind.amounts.iter().map(|name| (name.clone(), "0".to_owned())))
+                    .collect()
+            };
             self.compare((key.0, kind), &source, Some(&actual.remove(&key).unwrap_or_else(zeros)))?;
         }
         for (name, sum) in residuals {
             if sum != Decimal::default() {
                 let (kind, target) = ("residual".to_owned(), sum.to_string());
-                self.report(Break { kind, key: name.clone(), source: "0".to_owned(), difference: Some(target.clone()), target, ..Break::default() }, false)?;
+                self.report(
+                    Break {
+                        kind,
+                        key: name.clone(),
+                        source: "0".to_owned(),
+                        difference: Some(target.clone()),
+                        target,
+                        ..Break::default()
+                    },
+                    false,
+                )?;
             }
             self.result.residuals.insert(name, sum.to_string());
         }
@@ -213,7 +279,17 @@ impl Comparison<'_> {
             let matched = self.result.counts.get(&kind).map_or(0, |(_, found)| *found);
             if count > matched {
                 let (field, difference) = ("count".to_owned(), Some((count - matched).to_string()));
-                self.report(Break { kind, field, source: matched.to_string(), target: count.to_string(), difference, ..Break::default() }, true)?;
+                self.report(
+                    Break {
+                        kind,
+                        field,
+                        source: matched.to_string(),
+                        target: count.to_string(),
+                        difference,
+                        ..Break::default()
+                    },
+                    true,
+                )?;
             }
         }
         Ok(())
@@ -222,7 +298,11 @@ impl Comparison<'_> {
     fn finish(mut self, types: &[RecordType]) -> Reconciliation {
         for ((index, grouping, values), sums) in self.sums {
             let kind = &types[index];
-            let group: Vec<String> = kind.groupings[grouping].iter().zip(values.split('/')).map(|(name, value)| format!("{name} {value}")).collect();
+            let group: Vec<String> = kind.groupings[grouping]
+                .iter()
+                .zip(values.split('/'))
+                .map(|(name, value)| format!("{name} {value}"))
+                .collect();
             self.result.totals.extend(kind.amounts.iter().zip(sums).map(|(field, [source, target])| Total {
                 kind: kind.name.clone(),
                 field: field.clone(),
@@ -237,26 +317,39 @@ impl Comparison<'_> {
 }
 
 fn key_fields(kind: &RecordType, record: &Fields) -> Fields {
-    record.iter().filter(|(name, _)| kind.key.contains(name)).map(|(name, value)| (name.clone(), value.clone())).collect()
+    record
+        .iter()
+        .filter(|(name, _)| kind.key.contains(name))
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect()
 }
 
 /// Reads every record of the extract back from the application, and reports each break to the observer.
 ///
 /// For a delta the cost depends on the delta alone, while the totals and residuals still cover the whole import.
-pub async fn reconcile(extract: &Extract, target: &Target, scope: Scope, observer: &mut dyn Observer<Break>) -> Result<Reconciliation, Error> {
+pub async fn reconcile(
+    extract: &Extract,
+    target: &Target,
+    scope: Scope,
+    observer: &mut dyn Observer<Break>,
+) -> Result<Reconciliation, Error> {
     let types = target.types().await?;
-    let mut comparison = Comparison { extract, observer, result: Reconciliation::default(), sums: BTreeMap::new() };
+    let mut comparison =
+        Comparison { extract, observer, result: Reconciliation::default(), sums: BTreeMap::new() };
     let (mut chunks, mut totals) = (extract.stream(&types), BTreeMap::new());
     while let Some(chunk) = chunks.recv().await.transpose()? {
         let (kind, records) = (&types[chunk.kind], chunk.records.iter().map(|(_, record)| record));
         match kind.role {
             RecordRole::Total | RecordRole::Transient if scope == Scope::Records => {}
             RecordRole::Total => {
-                totals.extend(records.map(|record| ((chunk.kind, key_of(&kind.key, record)), record.clone())));
+                totals
+                    .extend(records.map(|record| ((chunk.kind, key_of(&kind.key, record)), record.clone())));
                 comparison.count(kind, &chunk, chunk.records.len())?;
             }
             RecordRole::Entity | RecordRole::Transient => {
-                let stored = target.lookup(kind, records.clone().map(|record| identifying_fields(kind, record)).collect()).await?;
+                let stored = target
+                    .lookup(kind, records.clone().map(|record| identifying_fields(kind, record)).collect())
+                    .await?;
                 for (source, stored) in records.zip(&stored) {
                     comparison.compare((chunk.kind, kind), source, stored.as_ref())?;
                 }
@@ -275,6 +368,14 @@ pub async fn reconcile(extract: &Extract, target: &Target, scope: Scope, observe
 
 /// The application sees only keys and references, so it cannot echo the values that are being checked.
 fn identifying_fields(kind: &RecordType, record: &Fields) -> Fields {
-    let is_needed = |name: &String| *name == kind.route_by || kind.key.contains(name) || kind.references.values().any(|fields| fields.contains(name));
-    record.iter().filter(|(name, _)| is_needed(name)).map(|(name, value)| (name.clone(), value.clone())).collect()
+    let is_needed = |name: &String| {
+        *name == kind.route_by
+            || kind.key.contains(name)
+            || kind.references.values().any(|fields| fields.contains(name))
+    };
+    record
+        .iter()
+        .filter(|(name, _)| is_needed(name))
+        .map(|(name, value)| (name.clone(), value.clone()))
+        .collect()
 }

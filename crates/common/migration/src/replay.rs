@@ -64,9 +64,14 @@ struct Transaction {
 
 /// Maps the whole file before anything is sent, because a skipped transaction would falsify all later ones.
 fn read(extract: &Extract, rule: &ReplayRule) -> Result<Vec<Transaction>, String> {
-    let (tables, mut transactions, mut ids) = (extract.tables(rule.templates())?, Vec::new(), BTreeSet::new());
-    let (id, outcome, affects) = (Template::parse(&rule.id)?, Template::parse(&rule.outcome)?, Template::parse(&rule.affects)?);
-    let requests = rule.requests.iter().map(|it| Ok((Conditions::parse(&it.when)?, Template::parse(&it.path)?, Template::parse(&it.body)?)));
+    let (tables, mut transactions, mut ids) =
+        (extract.tables(rule.templates())?, Vec::new(), BTreeSet::new());
+    let (id, outcome, affects) =
+        (Template::parse(&rule.id)?, Template::parse(&rule.outcome)?, Template::parse(&rule.affects)?);
+    let requests = rule
+        .requests
+        .iter()
+        .map(|it| Ok((Conditions::parse(&it.when)?, Template::parse(&it.path)?, Template::parse(&it.body)?)));
     let requests = requests.collect::<Result<Vec<_>, String>>()?;
     let escape = |value: &str, out: &mut String| {
         let quoted = serde_json::Value::from(value).to_string();
@@ -75,10 +80,23 @@ fn read(extract: &Extract, rule: &ReplayRule) -> Result<Vec<Transaction>, String
     extract.read(&rule.dataset, |record, values| {
         let map = || {
             let values = values.map_err(|reject| format!("{}: {}", reject.field, reject.reason))?;
-            let (_, path, body) = requests.iter().find(|(when, ..)| when.hold(values, &tables)).ok_or("no request of the mapping applies")?;
+            let (_, path, body) = requests
+                .iter()
+                .find(|(when, ..)| when.hold(values, &tables))
+                .ok_or("no request of the mapping applies")?;
             let render = |template: &Template| template.render(values, &tables);
-            let legacy = Difference { record, id: render(&id)?, key: render(&affects)?, legacy: render(&outcome)?, target: String::new() };
-            Ok::<_, String>(Transaction { legacy, path: render(path)?, body: body.render_with(values, &tables, escape)? })
+            let legacy = Difference {
+                record,
+                id: render(&id)?,
+                key: render(&affects)?,
+                legacy: render(&outcome)?,
+                target: String::new(),
+            };
+            Ok::<_, String>(Transaction {
+                legacy,
+                path: render(path)?,
+                body: body.render_with(values, &tables, escape)?,
+            })
         };
         let transaction = map().map_err(|cause| format!("record {record}: {cause}"))?;
         if !ids.insert(transaction.legacy.id.clone()) {
@@ -93,16 +111,31 @@ fn read(extract: &Extract, rule: &ReplayRule) -> Result<Vec<Transaction>, String
 /// Sends the transactions in file order to a live import, and compares it with the day's closing datasets.
 ///
 /// The idempotency keys derive from `day` and the IDs, so a repeated run posts nothing twice.
-pub async fn replay(extract: &Extract, target: &Target, day: &str, observer: &mut dyn Observer<Break>) -> Result<ReplayReport, Error> {
+pub async fn replay(
+    extract: &Extract,
+    target: &Target,
+    day: &str,
+    observer: &mut dyn Observer<Break>,
+) -> Result<ReplayReport, Error> {
     let rule = extract.mapping.replay.as_ref().ok_or_else(|| "the mapping has no `replay`".to_owned())?;
-    let (mut report, mut causes_by_key) = (ReplayReport::default(), BTreeMap::<String, BTreeSet<String>>::new());
+    let (mut report, mut causes_by_key) =
+        (ReplayReport::default(), BTreeMap::<String, BTreeSet<String>>::new());
     for Transaction { legacy, path, body } in read(extract, rule)? {
         let key = format!("{day}-{}", legacy.id);
-        let response = target.gateways.send(Method::POST, &path, Some(&key), Some(("application/json", body.into_bytes()))).await?;
+        let response = target
+            .gateways
+            .send(Method::POST, &path, Some(&key), Some(("application/json", body.into_bytes())))
+            .await?;
         let outcome = match response.status() {
             status if status.is_success() => POSTED.to_owned(),
-            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => return Err(Error(format!("the token does not permit POST {path}; extend hooks.import.token"))),
-            status => response.json::<Problem>().await.map_or_else(|_| status.to_string(), |problem| problem.code),
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
+                return Err(Error(format!(
+                    "the token does not permit POST {path}; extend hooks.import.token"
+                )));
+            }
+            status => {
+                response.json::<Problem>().await.map_or_else(|_| status.to_string(), |problem| problem.code)
+            }
         };
         observer.progress("transaction", legacy.record);
         *report.legacy.entry(legacy.legacy.clone()).or_default() += 1;

@@ -87,14 +87,23 @@ pub(crate) fn key_of(fields: &[String], record: &Fields) -> String {
 /// Adds the elementary items below a value. An item of a table is named like `AMOUNT(2,1)`.
 fn flatten(name: &str, subscripts: &str, value: Value, out: &mut Values) {
     let text = match value {
-        Value::Object(items) => return items.into_iter().for_each(|(name, item)| flatten(&name, subscripts, item, out)),
+        Value::Object(items) => {
+            return items.into_iter().for_each(|(name, item)| flatten(&name, subscripts, item, out));
+        }
         Value::Array(items) => {
-            return (1..).zip(items).for_each(|(index, item): (u32, _)| flatten(name, &format!("{subscripts},{index}"), item, out));
+            return (1..).zip(items).for_each(|(index, item): (u32, _)| {
+                flatten(name, &format!("{subscripts},{index}"), item, out);
+            });
         }
         Value::String(text) => text,
         other => other.to_string(),
     };
-    out.insert(subscripts.strip_prefix(',').map_or_else(|| name.to_owned(), |subscripts| format!("{name}({subscripts})")), text);
+    out.insert(
+        subscripts
+            .strip_prefix(',')
+            .map_or_else(|| name.to_owned(), |subscripts| format!("{name}({subscripts})")),
+        text,
+    );
 }
 
 /// The parsed conditions of a rule.
@@ -102,30 +111,42 @@ pub(crate) struct Conditions(Vec<(Template, String)>);
 
 impl Conditions {
     pub(crate) fn parse(when: &Fields) -> Result<Self, String> {
-        when.iter().map(|(text, expected)| Ok((Template::parse(text)?, expected.clone()))).collect::<Result<_, _>>().map(Self)
+        when.iter()
+            .map(|(text, expected)| Ok((Template::parse(text)?, expected.clone())))
+            .collect::<Result<_, _>>()
+            .map(Self)
     }
 
     /// A field that the record lacks meets no condition.
     pub(crate) fn hold(&self, values: &Values, tables: &Tables) -> bool {
         self.0.iter().all(|(template, expected)| {
-            template.render(values, tables).is_ok_and(|actual| expected.strip_prefix('!').map_or(actual == *expected, |other| actual != other))
+            template.render(values, tables).is_ok_and(|actual| {
+                expected.strip_prefix('!').map_or(actual == *expected, |other| actual != other)
+            })
         })
     }
 }
 
 impl Extract {
     /// Reads a dataset. It blocks.
-    pub(crate) fn read(&self, dataset: &str, mut visit: impl FnMut(u64, Result<&Values, Reject>) -> Result<(), String>) -> Result<(), String> {
+    pub(crate) fn read(
+        &self,
+        dataset: &str,
+        mut visit: impl FnMut(u64, Result<&Values, Reject>) -> Result<(), String>,
+    ) -> Result<(), String> {
         let ((codec, framing), path) = (self.mapping.open(dataset)?, self.dir.join(dataset));
         let failed = |error: &dyn std::fmt::Display| format!("{}: {error}", path.display());
         let file = File::open(&path).map_err(|error| failed(&error))?;
-        framing.check_size(file.metadata().map_err(|error| failed(&error))?.len()).map_err(|error| failed(&error))?;
+        framing
+            .check_size(file.metadata().map_err(|error| failed(&error))?.len())
+            .map_err(|error| failed(&error))?;
         let mut values = Values::new();
-        let result = for_each_record((&codec, framing), BufReader::with_capacity(1 << 18, file), |number, record| {
-            values.clear();
-            let record = record.map(|object| flatten("", "", object, &mut values));
-            visit(number, record.map(|()| &values)).map_err(io::Error::other)
-        });
+        let result =
+            for_each_record((&codec, framing), BufReader::with_capacity(1 << 18, file), |number, record| {
+                values.clear();
+                let record = record.map(|object| flatten("", "", object, &mut values));
+                visit(number, record.map(|()| &values)).map_err(io::Error::other)
+            });
         result.map_err(|error| failed(&error))
     }
 
@@ -134,14 +155,22 @@ impl Extract {
     pub(crate) fn tables<'t>(&self, templates: impl Iterator<Item = &'t String>) -> Result<Tables, String> {
         let (mut tables, none) = (Tables::new(), Tables::new());
         for (name, table) in self.mapping.tables_of(templates) {
-            let (mut entries, key, value) = (Values::new(), Template::parse(&table.key)?, Template::parse(&table.value)?);
+            let (mut entries, key, value) =
+                (Values::new(), Template::parse(&table.key)?, Template::parse(&table.value)?);
             if let Some(dataset) = &table.dataset {
+                let conditions = Conditions::parse(&table.when)?;
                 self.read(dataset, |number, values| {
                     let failed = |cause: String| format!("record {number}, for the lookup {name}: {cause}");
-                    let values = values.map_err(|reject| failed(format!("{}: {}", reject.field, reject.reason)))?;
+                    let values =
+                        values.map_err(|reject| failed(format!("{}: {}", reject.field, reject.reason)))?;
+                    if !conditions.hold(values, &none) {
+                        return Ok(());
+                    }
                     let value = value.render(values, &none).map_err(failed)?;
                     let earlier = entries.insert(key.render(values, &none).map_err(failed)?, value.clone());
-                    earlier.filter(|earlier| *earlier != value).map_or(Ok(()), |_| Err(failed("its key has another value in an earlier record".to_owned())))
+                    earlier.filter(|earlier| *earlier != value).map_or(Ok(()), |_| {
+                        Err(failed("its key has another value in an earlier record".to_owned()))
+                    })
                 })?;
             }
             entries.extend(table.values.clone());
@@ -154,9 +183,11 @@ impl Extract {
     pub(crate) fn stream(&self, types: &[RecordType]) -> mpsc::Receiver<Result<Chunk, Error>> {
         let ((sender, receiver), extract, types) = (mpsc::channel(2), self.clone(), types.to_vec());
         tokio::task::spawn_blocking(move || {
-            let emit = |chunk| sender.blocking_send(Ok(chunk)).map_err(|_| "the pass was cancelled".to_owned());
+            let emit =
+                |chunk| sender.blocking_send(Ok(chunk)).map_err(|_| "the pass was cancelled".to_owned());
             // A panic must not look like the end of the extract.
-            let result = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| extract.map(&types, &emit)));
+            let result =
+                std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| extract.map(&types, &emit)));
             if let Err(error) = result.unwrap_or_else(|_| Err("the mapping failed unexpectedly".to_owned())) {
                 let _ = sender.blocking_send(Err(Error(error)));
             }
@@ -167,7 +198,12 @@ impl Extract {
     /// The rules with the index of their type, in the application's order, including the implied ones. The flag marks the latter.
     fn passes(&self, types: &[RecordType]) -> Result<Vec<(usize, RecordRule, bool)>, String> {
         let position = |name: &str| {
-            let unknown = || format!("the application imports no {name:?}; it has {}", join(types.iter().map(|it| &it.name)));
+            let unknown = || {
+                format!(
+                    "the application imports no {name:?}; it has {}",
+                    join(types.iter().map(|it| &it.name))
+                )
+            };
             types.iter().position(|it| it.name == name).ok_or_else(unknown)
         };
         let mut passes = Vec::new();
@@ -178,7 +214,10 @@ impl Extract {
             }
             passes.push((index, rule.clone(), false));
             for (kind, sources) in &types[index].implies {
-                let fields = sources.iter().filter_map(|(name, source)| Some((name.clone(), rule.fields.get(source)?.clone()))).collect();
+                let fields = sources
+                    .iter()
+                    .filter_map(|(name, source)| Some((name.clone(), rule.fields.get(source)?.clone())))
+                    .collect();
                 passes.push((position(kind)?, RecordRule { fields, ..rule.clone() }, true));
             }
         }
@@ -188,38 +227,70 @@ impl Extract {
 
     fn map(&self, types: &[RecordType], emit: &dyn Fn(Chunk) -> Result<(), String>) -> Result<(), String> {
         let rules = &self.mapping.records;
-        let tables = self.tables(rules.iter().flat_map(|rule| rule.when.keys().chain(rule.fields.values())))?;
+        let tables =
+            self.tables(rules.iter().flat_map(|rule| rule.when.keys().chain(rule.fields.values())))?;
         let (mut keys, mut visited) = (KeySets::default(), HashSet::new());
         for (index, rule, is_implied) in self.passes(types)? {
             let (kind, dataset) = (&types[index], &rule.dataset);
             let (conditions, templates) = (Conditions::parse(&rule.when)?, parse_fields(&rule.fields)?);
-            let siblings = rules.iter().filter(|other| other.dataset == *dataset).map(|other| Conditions::parse(&other.when));
+            let siblings = rules
+                .iter()
+                .filter(|other| other.dataset == *dataset)
+                .map(|other| Conditions::parse(&other.when));
             let siblings = siblings.collect::<Result<Vec<_>, _>>()?;
             // The first pass over a dataset accounts for the records that no rule can take.
             let is_first = visited.insert(dataset.clone());
-            let rejects_unmatched = is_first && self.mapping.datasets.get(dataset).is_some_and(|it| !it.skip_unmatched);
+            let rejects_unmatched =
+                is_first && self.mapping.datasets.get(dataset).is_some_and(|it| !it.skip_unmatched);
             let empty = || Chunk { kind: index, dataset: dataset.clone(), ..Chunk::default() };
             let mut chunk = empty();
             self.read(dataset, |number, values| {
-                let rejection = |key, reason, undecodable| Rejection { kind: kind.name.clone(), dataset: dataset.clone(), record: number, key, reason, undecodable };
+                let rejection = |key, reason, undecodable| Rejection {
+                    kind: kind.name.clone(),
+                    dataset: dataset.clone(),
+                    record: number,
+                    key,
+                    reason,
+                    undecodable,
+                };
                 match values {
-                    Err(reject) if is_first => chunk.rejections.push(rejection(None, format!("{}: {}", reject.field, reject.reason), Some(Box::new(reject)))),
+                    Err(reject) if is_first => chunk.rejections.push(rejection(
+                        None,
+                        format!("{}: {}", reject.field, reject.reason),
+                        Some(Box::new(reject)),
+                    )),
                     Ok(values) if conditions.hold(values, &tables) => {
-                        let fields = templates.iter().map(|(name, template)| Ok((name.clone(), template.render(values, &tables)?)));
+                        let fields = templates
+                            .iter()
+                            .map(|(name, template)| Ok((name.clone(), template.render(values, &tables)?)));
                         match fields.collect::<Result<Fields, String>>() {
                             Ok(record) => match keys.admit(kind, &record, !self.is_delta && !is_implied) {
                                 Ok(()) => chunk.records.push((number, record)),
-                                Err(reason) => chunk.rejections.push(rejection(Some(key_of(&kind.key, &record)), reason, None)),
+                                Err(reason) => chunk.rejections.push(rejection(
+                                    Some(key_of(&kind.key, &record)),
+                                    reason,
+                                    None,
+                                )),
                             },
                             Err(reason) => chunk.rejections.push(rejection(None, reason, None)),
                         }
                     }
-                    Ok(values) if rejects_unmatched && !siblings.iter().any(|it| it.hold(values, &tables)) => {
-                        chunk.rejections.push(rejection(None, "record: no rule of the mapping applies".to_owned(), None));
+                    Ok(values)
+                        if rejects_unmatched && !siblings.iter().any(|it| it.hold(values, &tables)) =>
+                    {
+                        chunk.rejections.push(rejection(
+                            None,
+                            "record: no rule of the mapping applies".to_owned(),
+                            None,
+                        ));
                     }
                     _ => {}
                 }
-                if chunk.records.len() + chunk.rejections.len() < CHUNK_RECORDS { Ok(()) } else { emit(std::mem::replace(&mut chunk, empty())) }
+                if chunk.records.len() + chunk.rejections.len() < CHUNK_RECORDS {
+                    Ok(())
+                } else {
+                    emit(std::mem::replace(&mut chunk, empty()))
+                }
             })?;
             emit(chunk)?;
         }

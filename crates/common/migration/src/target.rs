@@ -4,7 +4,8 @@ use std::collections::BTreeMap;
 
 use dujiang_api::SlotRange;
 use dujiang_api::import::{
-    BATCH_RECORDS_MAX, BatchResult, ExportPage, Fields, IMPORTS_PATH, ImportChange, ImportState, ImportStatus, ImportTotals, RecordBatch, RecordType,
+    BATCH_RECORDS_MAX, BatchResult, ExportPage, Fields, IMPORTS_PATH, ImportChange, ImportState,
+    ImportStatus, ImportTotals, RecordBatch, RecordType,
 };
 use dujiang_routing::slot_of;
 use futures_util::future::try_join_all;
@@ -32,7 +33,9 @@ impl Target {
             return Err(Error("the application has no unit".to_owned()));
         }
         if import.is_empty() || !import.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
-            return Err(Error(format!("the name of an import has only letters, digits and '-', unlike {import:?}")));
+            return Err(Error(format!(
+                "the name of an import has only letters, digits and '-', unlike {import:?}"
+            )));
         }
         Ok(Self { gateways, units, import: import.to_owned() })
     }
@@ -41,16 +44,31 @@ impl Target {
         format!("{IMPORTS_PATH}{:05}0", self.units[unit][0].first.get())
     }
 
-    async fn call<T: DeserializeOwned>(&self, unit: usize, method: Method, suffix: &str, body: &(impl Serialize + Sync)) -> Result<T, Error> {
+    async fn call<T: DeserializeOwned>(
+        &self,
+        unit: usize,
+        method: Method,
+        suffix: &str,
+        body: &(impl Serialize + Sync),
+    ) -> Result<T, Error> {
         self.gateways.call(method, &format!("{}/{}{suffix}", self.prefix(unit), self.import), body).await
     }
 
-    async fn call_all<T: DeserializeOwned>(&self, method: Method, suffix: &str, body: &(impl Serialize + Sync)) -> Result<Vec<T>, Error> {
+    async fn call_all<T: DeserializeOwned>(
+        &self,
+        method: Method,
+        suffix: &str,
+        body: &(impl Serialize + Sync),
+    ) -> Result<Vec<T>, Error> {
         try_join_all((0..self.units.len()).map(|unit| self.call(unit, method.clone(), suffix, body))).await
     }
 
     /// Repeats a `POST` at each unit until `is_last` accepts the response.
-    async fn repeat<T: DeserializeOwned + Send>(&self, suffix: &str, is_last: fn(&T) -> bool) -> Result<Vec<T>, Error> {
+    async fn repeat<T: DeserializeOwned + Send>(
+        &self,
+        suffix: &str,
+        is_last: fn(&T) -> bool,
+    ) -> Result<Vec<T>, Error> {
         let each = |unit| async move {
             loop {
                 let response = self.call(unit, Method::POST, suffix, &()).await?;
@@ -90,11 +108,15 @@ impl Target {
     }
 
     /// Passes each exported change to `visit`.
-    pub(crate) async fn export(&self, mut visit: impl FnMut(Fields) -> Result<(), Error>) -> Result<(), Error> {
+    pub(crate) async fn export(
+        &self,
+        mut visit: impl FnMut(Fields) -> Result<(), Error>,
+    ) -> Result<(), Error> {
         for unit in 0..self.units.len() {
             let mut next = Some(String::new());
             while let Some(after) = next {
-                let page: ExportPage = self.call(unit, Method::GET, &format!("/export?after={after}"), &()).await?;
+                let page: ExportPage =
+                    self.call(unit, Method::GET, &format!("/export?after={after}"), &()).await?;
                 page.records.into_iter().try_for_each(&mut visit)?;
                 next = page.next;
             }
@@ -128,18 +150,32 @@ impl Target {
     }
 
     /// Loads records, and returns the reason of each rejection by index.
-    pub(crate) async fn load(&self, kind: &RecordType, header: &RecordBatch, records: Vec<Fields>) -> Result<BTreeMap<usize, String>, Error> {
+    pub(crate) async fn load(
+        &self,
+        kind: &RecordType,
+        header: &RecordBatch,
+        records: Vec<Fields>,
+    ) -> Result<BTreeMap<usize, String>, Error> {
         let responses = self.scatter::<BatchResult>("/records", (kind, header), records).await?;
         let rejected = responses.into_iter().flat_map(|(indexes, result)| {
-            result.rejected.into_iter().filter_map(move |(index, reason)| Some((*indexes.get(index)?, reason)))
+            result
+                .rejected
+                .into_iter()
+                .filter_map(move |(index, reason)| Some((*indexes.get(index)?, reason)))
         });
         Ok(rejected.collect())
     }
 
     /// What the application stores under the key of each record.
-    pub(crate) async fn lookup(&self, kind: &RecordType, records: Vec<Fields>) -> Result<Vec<Option<Fields>>, Error> {
+    pub(crate) async fn lookup(
+        &self,
+        kind: &RecordType,
+        records: Vec<Fields>,
+    ) -> Result<Vec<Option<Fields>>, Error> {
         let mut stored = vec![None; records.len()];
-        for (indexes, found) in self.scatter::<Vec<Option<Fields>>>("/lookup", (kind, &RecordBatch::default()), records).await? {
+        for (indexes, found) in
+            self.scatter::<Vec<Option<Fields>>>("/lookup", (kind, &RecordBatch::default()), records).await?
+        {
             indexes.into_iter().zip(found).for_each(|(index, record)| stored[index] = record);
         }
         Ok(stored)

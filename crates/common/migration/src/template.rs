@@ -36,7 +36,8 @@ enum Filter {
 
 impl Filter {
     fn parse(text: &str) -> Result<Self, String> {
-        let number = |digits: &str| digits.parse::<u8>().map_err(|_| format!("{text}: expected a number up to 255"));
+        let number =
+            |digits: &str| digits.parse::<u8>().map_err(|_| format!("{text}: expected a number up to 255"));
         Ok(match text.split_once(':').unwrap_or((text, "")) {
             ("negate", "") => Self::Negate,
             ("abs", "") => Self::Abs,
@@ -45,7 +46,11 @@ impl Filter {
             ("pad", width) => Self::Pad(number(width)?.into()),
             ("date", format) => Self::Date(format.to_owned()),
             ("lookup", table) => Self::Lookup(table.to_owned()),
-            _ => return Err(format!("unknown filter {text:?}; expected negate, abs, sign, shift:N, pad:N, date:FORMAT or lookup:NAME")),
+            _ => {
+                return Err(format!(
+                    "unknown filter {text:?}; expected negate, abs, sign, shift:N, pad:N, date:FORMAT or lookup:NAME"
+                ));
+            }
         })
     }
 
@@ -58,9 +63,12 @@ impl Filter {
             Self::Sign => if number()? < Decimal::default() { "-" } else { "+" }.to_owned(),
             Self::Shift(places) => number()?.shift(*places).ok_or("is too large")?.text(0),
             Self::Pad(width) => format!("{value:0>width$}"),
-            Self::Date(format) => Date::strptime(format, value).map_err(|_| format!("is not a date of the form {format}"))?.to_string(),
+            Self::Date(format) => Date::strptime(format, value)
+                .map_err(|_| format!("is not a date of the form {format}"))?
+                .to_string(),
             Self::Lookup(name) => {
-                let found = tables.get(name).and_then(|table| table.get(value).or_else(|| table.get(ANY_KEY)));
+                let found =
+                    tables.get(name).and_then(|table| table.get(value).or_else(|| table.get(ANY_KEY)));
                 found.ok_or_else(|| format!("has no entry in the lookup {name}"))?.clone()
             }
         })
@@ -74,7 +82,10 @@ impl Template {
             let (expression, after) = rest.split_once('}').ok_or("a `${` lacks its `}`")?;
             let mut words = expression.split('|').map(str::trim);
             parts.extend((!before.is_empty()).then(|| Part::Text(before.to_owned())));
-            parts.push(Part::Field(words.next().unwrap_or_default().to_owned(), words.map(Filter::parse).collect::<Result<_, _>>()?));
+            parts.push(Part::Field(
+                words.next().unwrap_or_default().to_owned(),
+                words.map(Filter::parse).collect::<Result<_, _>>()?,
+            ));
             text = after;
         }
         parts.extend((!text.is_empty()).then(|| Part::Text(text.to_owned())));
@@ -85,7 +96,9 @@ impl Template {
     pub(crate) fn inputs(&self) -> impl Iterator<Item = (&str, Vec<&str>)> {
         self.0.iter().filter_map(|part| {
             let Part::Field(name, filters) = part else { return None };
-            let tables = filters.iter().filter_map(|it| if let Filter::Lookup(table) = it { Some(table.as_str()) } else { None });
+            let tables = filters
+                .iter()
+                .filter_map(|it| if let Filter::Lookup(table) = it { Some(table.as_str()) } else { None });
             Some((name.as_str(), tables.collect()))
         })
     }
@@ -95,14 +108,21 @@ impl Template {
     }
 
     /// Renders with a function that appends each field's value.
-    pub(crate) fn render_with(&self, values: &Values, tables: &Tables, append: impl Fn(&str, &mut String)) -> Result<String, String> {
+    pub(crate) fn render_with(
+        &self,
+        values: &Values,
+        tables: &Tables,
+        append: impl Fn(&str, &mut String),
+    ) -> Result<String, String> {
         let mut out = String::new();
         for part in &self.0 {
             match part {
                 Part::Text(text) => out.push_str(text),
                 Part::Field(name, filters) => {
-                    let value = values.get(name).ok_or_else(|| format!("{name}: is not part of this record"))?;
-                    let filtered = filters.iter().try_fold(value.clone(), |value, filter| filter.apply(&value, tables));
+                    let value =
+                        values.get(name).ok_or_else(|| format!("{name}: is not part of this record"))?;
+                    let filtered =
+                        filters.iter().try_fold(value.clone(), |value, filter| filter.apply(&value, tables));
                     append(&filtered.map_err(|cause| format!("{name}: {cause}"))?, &mut out);
                 }
             }
@@ -117,9 +137,14 @@ mod tests {
 
     #[test]
     fn renders_filters_and_names_the_failing_field() {
-        let pairs = |pairs: &[(&str, &str)]| pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect::<Values>();
+        let pairs = |pairs: &[(&str, &str)]| {
+            pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect::<Values>()
+        };
         let values = pairs(&[("A", "-12.30"), ("D", "20260229"), ("E", "20240229"), ("N", "7")]);
-        let tables = Tables::from([("t".to_owned(), pairs(&[("7", "seven")])), ("u".to_owned(), pairs(&[(ANY_KEY, "other")]))]);
+        let tables = Tables::from([
+            ("t".to_owned(), pairs(&[("7", "seven")])),
+            ("u".to_owned(), pairs(&[(ANY_KEY, "other")])),
+        ]);
         for (template, expected) in [
             ("x${A|negate}y${A|sign}", Ok("x12.3y-")),
             ("${A | abs | shift:2}", Ok("1230")),

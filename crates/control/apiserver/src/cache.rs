@@ -110,11 +110,15 @@ impl ResourceCache {
                 self.backends.remove(name);
                 let system =
                     entry.map(codec::document).transpose()?.filter(|it| it.metadata.deleted_at.is_none());
-                if let Some(ExternalSystem { address, backend: Some(BackendSpec { port, prefixes, legacy_of }) }) =
-                    system.map(|system| serde_json::from_value(system.spec)).transpose()?
+                if let Some(ExternalSystem {
+                    address,
+                    backend: Some(BackendSpec { port, prefixes, legacy_of }),
+                }) = system.map(|system| serde_json::from_value(system.spec)).transpose()?
                 {
-                    self.backends
-                        .insert(name.to_owned(), BackendRoute { address: (address, port).into(), prefixes, legacy_of });
+                    self.backends.insert(
+                        name.to_owned(),
+                        BackendRoute { address: (address, port).into(), prefixes, legacy_of },
+                    );
                 }
             }
             Some((OperationSpec::PLURAL, name)) => {

@@ -17,7 +17,8 @@ use crate::kind::{FallBack, WavePhase, WaveSpec};
 use crate::legacy::LegacyState;
 use crate::migrate::HELD_TIMEOUT_S;
 use crate::session::{
-    APPROVAL_TTL, Session, end_pause, failed, rejected, require_no_other, require_not_paused, require_wave, run_job, set_phase, start_pause,
+    APPROVAL_TTL, Session, end_pause, failed, rejected, require_no_other, require_not_paused, require_wave,
+    run_job, set_phase, start_pause,
 };
 
 /// The export and the reconciliation cover the whole wave.
@@ -45,7 +46,10 @@ async fn pending(target: &Target) -> ApiResult<u64> {
     if blockers.is_empty() {
         return Ok(units.iter().map(|unit| unit.pending).sum());
     }
-    Err(rejected(format!("the export cannot express these changes, so end them first: {}", blockers.join("; "))))
+    Err(rejected(format!(
+        "the export cannot express these changes, so end them first: {}",
+        blockers.join("; ")
+    )))
 }
 
 #[async_trait]
@@ -68,15 +72,24 @@ impl Workflow for FallbackWorkflow {
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &FallBack) -> ApiResult<Admission> {
-        let spec = require_wave(&ctx.app, &params.wave, params.generation, &[WavePhase::Migrated]).await?.spec;
+        let spec =
+            require_wave(&ctx.app, &params.wave, params.generation, &[WavePhase::Migrated]).await?.spec;
         require_no_other(ctx)?;
         if spec.mapping.fallback.is_none() {
-            return Err(rejected("the wave's mapping has no `fallback`; add one with `dujiang mainframe wave plan`"));
+            return Err(rejected(
+                "the wave's mapping has no `fallback`; add one with `dujiang mainframe wave plan`",
+            ));
         }
-        Ok(Admission::new(format!("return {} from {} to {}", spec.selector, spec.application, spec.source)).approval(APPROVAL_TTL))
+        Ok(Admission::new(format!("return {} from {} to {}", spec.selector, spec.application, spec.source))
+            .approval(APPROVAL_TTL))
     }
 
-    async fn run(ctx: &mut Context, params: &FallBack, step: FallbackStep, operation: &mut Operation) -> ApiResult<Progress> {
+    async fn run(
+        ctx: &mut Context,
+        params: &FallBack,
+        step: FallbackStep,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
         let app = &ctx.app.clone();
         if step == FallbackStep::Start {
             let mut wave = require_wave(app, &params.wave, params.generation, &[WavePhase::Migrated]).await?;
@@ -85,7 +98,10 @@ impl Workflow for FallbackWorkflow {
         }
         let wave = app.require::<WaveSpec>(&params.wave).await?;
         let session = Session::open(app, &wave.spec, &wave.status.import).await?;
-        if matches!(step, FallbackStep::Drain | FallbackStep::Seal | FallbackStep::Export | FallbackStep::Reconcile) {
+        if matches!(
+            step,
+            FallbackStep::Drain | FallbackStep::Seal | FallbackStep::Export | FallbackStep::Reconcile
+        ) {
             require_not_paused(operation)?;
         }
         match step {
@@ -98,7 +114,8 @@ impl Workflow for FallbackWorkflow {
                 if step == FallbackStep::Drain {
                     start_pause(operation);
                 }
-                let state = if step == FallbackStep::Drain { ImportState::Draining } else { ImportState::Sealed };
+                let state =
+                    if step == FallbackStep::Drain { ImportState::Draining } else { ImportState::Sealed };
                 session.target.set_state(state).await.map_err(failed)?;
                 if pending(&session.target).await? > 0 {
                     return Ok(Progress::Waiting);
@@ -108,7 +125,11 @@ impl Workflow for FallbackWorkflow {
                 let job = |progress, _| async move {
                     let (dataset, records) = export(&session.spec.mapping, &session.target).await?;
                     session.legacy.apply(dataset).await?;
-                    Ok(Outcome { progress, summary: format!("the legacy system has applied {records} records"), ..Outcome::default() })
+                    Ok(Outcome {
+                        progress,
+                        summary: format!("the legacy system has applied {records} records"),
+                        ..Outcome::default()
+                    })
                 };
                 return run_job(app, operation, "exported", job).await;
             }
@@ -134,10 +155,15 @@ impl Workflow for FallbackWorkflow {
     async fn undo(ctx: &mut Context, params: &FallBack, step: FallbackStep) -> ApiResult<()> {
         let wave = ctx.app.require::<WaveSpec>(&params.wave).await?;
         match step {
-            FallbackStep::Start if wave.status.phase == WavePhase::FallingBack => set_phase(ctx, wave, WavePhase::Migrated),
-            FallbackStep::Drain => {
-                Session::open(&ctx.app, &wave.spec, &wave.status.import).await?.target.set_state(ImportState::Live).await.map_err(failed)
+            FallbackStep::Start if wave.status.phase == WavePhase::FallingBack => {
+                set_phase(ctx, wave, WavePhase::Migrated)
             }
+            FallbackStep::Drain => Session::open(&ctx.app, &wave.spec, &wave.status.import)
+                .await?
+                .target
+                .set_state(ImportState::Live)
+                .await
+                .map_err(failed),
             _ => Ok(()),
         }
     }

@@ -72,9 +72,19 @@ impl Observer<Break> for Reporter {
 
 impl Observer<Rejection> for Reporter {
     /// The reconciliation finds the record missing, but only the load knows the reason.
-    fn found(&mut self, Rejection { kind, dataset, record, key, reason, .. }: Rejection) -> Result<(), Error> {
+    fn found(
+        &mut self,
+        Rejection { kind, dataset, record, key, reason, .. }: Rejection,
+    ) -> Result<(), Error> {
         let key = key.unwrap_or_else(|| format!("{dataset}#{record}"));
-        self.found(Break { kind, key, field: "record".to_owned(), source: reason, target: "rejected".to_owned(), ..Break::default() })
+        self.found(Break {
+            kind,
+            key,
+            field: "record".to_owned(),
+            source: reason,
+            target: "rejected".to_owned(),
+            ..Break::default()
+        })
     }
 
     fn progress(&mut self, kind: &str, records: u64) {
@@ -110,8 +120,15 @@ impl Jobs {
             job.polled_at = Instant::now();
             job.state.clone()
         };
-        let is_lost = tokio::time::timeout(POLL_MAX, state.wait_for(|it| matches!(it, JobState::Finished(_)))).await.is_ok_and(|it| it.is_err());
-        if is_lost { JobState::Finished(Box::new(Err(Error("the step's task failed unexpectedly".to_owned())))) } else { state.borrow().clone() }
+        let is_lost =
+            tokio::time::timeout(POLL_MAX, state.wait_for(|it| matches!(it, JobState::Finished(_))))
+                .await
+                .is_ok_and(|it| it.is_err());
+        if is_lost {
+            JobState::Finished(Box::new(Err(Error("the step's task failed unexpectedly".to_owned()))))
+        } else {
+            state.borrow().clone()
+        }
     }
 
     async fn remove_when_abandoned(&self, key: &str) {

@@ -60,18 +60,29 @@ impl Kind for WaveSpec {
 
     const KIND: &'static str = "Wave";
     const PLURAL: &'static str = "waves";
-    const COLUMNS: &'static [(&'static str, &'static str)] =
-        &[("Phase", "/status/phase"), ("Application", "/spec/application"), ("Source", "/spec/source"), ("Selector", "/spec/selector")];
-    const RELATED: &'static [&'static str] = &[Self::PLURAL, ApplicationSpec::PLURAL, ExternalSystemSpec::PLURAL];
+    const COLUMNS: &'static [(&'static str, &'static str)] = &[
+        ("Phase", "/status/phase"),
+        ("Application", "/spec/application"),
+        ("Source", "/spec/source"),
+        ("Selector", "/spec/selector"),
+    ];
+    const RELATED: &'static [&'static str] =
+        &[Self::PLURAL, ApplicationSpec::PLURAL, ExternalSystemSpec::PLURAL];
     const ACCESS: AccessClass = AccessClass::Platform;
 
     fn initial_status(&self, _: Timestamp) -> WaveStatus {
         WaveStatus::default()
     }
 
-    fn validate(new: &Object<Self>, old: Option<&Object<Self>>, others: &ResourceSet, errors: &mut FieldErrors) {
+    fn validate(
+        new: &Object<Self>,
+        old: Option<&Object<Self>>,
+        others: &ResourceSet,
+        errors: &mut FieldErrors,
+    ) {
         let Self { application, source, selector, mapping } = &new.spec;
-        let is_plain = (1..=32).contains(&selector.len()) && selector.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
+        let is_plain = (1..=32).contains(&selector.len())
+            && selector.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-');
         errors.require(is_plain, "spec.selector", "must have 1 to 32 letters, digits and '-'");
         errors.check("spec.mapping", mapping.validate());
         let is_same = |other: &Self| (&other.source, &other.selector) == (source, selector);
@@ -79,14 +90,25 @@ impl Kind for WaveSpec {
             errors.add("spec.selector", format!("the wave {} already has it", other.name()));
         }
         if let Some(old) = old {
-            errors.require(is_same(&old.spec) && old.spec.application == *application, "spec", "only the mapping can change");
+            errors.require(
+                is_same(&old.spec) && old.spec.application == *application,
+                "spec",
+                "only the mapping can change",
+            );
             let is_running = matches!(old.status.phase, WavePhase::Migrating | WavePhase::FallingBack);
-            errors.require(!is_running || old.spec == new.spec, "spec.mapping", format!("cannot change while {} runs", old.status.operation));
+            errors.require(
+                !is_running || old.spec == new.spec,
+                "spec.mapping",
+                format!("cannot change while {} runs", old.status.operation),
+            );
         }
     }
 
     fn references(wave: &Object<Self>) -> Vec<Reference> {
-        vec![Reference::to::<ApplicationSpec>("spec.application", &wave.spec.application), Reference::to::<ExternalSystemSpec>("spec.source", &wave.spec.source)]
+        vec![
+            Reference::to::<ApplicationSpec>("spec.application", &wave.spec.application),
+            Reference::to::<ExternalSystemSpec>("spec.source", &wave.spec.source),
+        ]
     }
 
     fn check_deletion(wave: &Object<Self>) -> Result<(), String> {

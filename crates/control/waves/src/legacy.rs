@@ -36,26 +36,46 @@ impl Legacy {
     /// Returns the number of the wave's outgoing transfers that can still be returned to it.
     pub(crate) async fn set_state(&self, state: LegacyState) -> Result<u64, Error> {
         let body = json!({"state": format!("{state:?}").to_lowercase()});
-        Ok(self.adapter.call::<StateResponse>(Method::PUT, &format!("/migration/{}/state", self.selector), &body).await?.pending)
+        Ok(self
+            .adapter
+            .call::<StateResponse>(Method::PUT, &format!("/migration/{}/state", self.selector), &body)
+            .await?
+            .pending)
     }
 
     /// Downloads the changes after `since`, or everything for 0. The adapter makes the extract of a name only once.
-    pub(crate) async fn extract(&self, name: &str, since: u64, mapping: &Mapping) -> Result<(Extract, TempDir), Error> {
+    pub(crate) async fn extract(
+        &self,
+        name: &str,
+        since: u64,
+        mapping: &Mapping,
+    ) -> Result<(Extract, TempDir), Error> {
         let path = format!("/migration/{}/extracts/{name}", self.selector);
-        let ExtractResponse { position } = self.adapter.call(Method::PUT, &path, &json!({"since": since})).await?;
+        let ExtractResponse { position } =
+            self.adapter.call(Method::PUT, &path, &json!({"since": since})).await?;
         if position < since.max(1) {
-            return Err(Error(format!("the extract {name} has the position {position}, which precedes {}", since.max(1))));
+            return Err(Error(format!(
+                "the extract {name} has the position {position}, which precedes {}",
+                since.max(1)
+            )));
         }
         let failed = |error: std::io::Error| format!("cannot store the extract {name}: {error}");
         let dir = tempfile::tempdir().map_err(failed)?;
         for dataset in mapping.loaded_datasets() {
             let mut file = std::fs::File::create(dir.path().join(dataset)).map_err(failed)?;
             let mut response = self.adapter.require(Method::GET, &format!("{path}/{dataset}"), None).await?;
-            while let Some(bytes) = response.chunk().await.map_err(|error| format!("cannot download {dataset}: {}", chain(&error)))? {
+            while let Some(bytes) = response
+                .chunk()
+                .await
+                .map_err(|error| format!("cannot download {dataset}: {}", chain(&error)))?
+            {
                 file.write_all(&bytes).map_err(failed)?;
             }
         }
-        Ok((Extract { mapping: mapping.clone(), dir: dir.path().to_owned(), position, is_delta: since > 0 }, dir))
+        Ok((
+            Extract { mapping: mapping.clone(), dir: dir.path().to_owned(), position, is_delta: since > 0 },
+            dir,
+        ))
     }
 
     /// Has the legacy system apply exported postings. It skips those that it has already applied.

@@ -14,7 +14,10 @@ use jiff::Timestamp;
 use crate::jobs::{Outcome, Reporter};
 use crate::kind::{MigrateWave, WavePhase, WaveProgress, WaveSpec};
 use crate::legacy::LegacyState;
-use crate::session::{APPROVAL_TTL, Session, end_pause, failed, require_no_other, require_not_paused, require_wave, run_job, set_phase, start_pause};
+use crate::session::{
+    APPROVAL_TTL, Session, end_pause, failed, require_no_other, require_not_paused, require_wave, run_job,
+    set_phase, start_pause,
+};
 
 /// An open import delays the application's end of day, so a load is not allowed to take longer.
 const LOAD_TIMEOUT_S: u64 = 4 * 3_600;
@@ -65,12 +68,22 @@ impl Workflow for MigrateWorkflow {
         let spec = require_wave(&ctx.app, &params.wave, params.generation, &READY).await?.spec;
         require_no_other(ctx)?;
         Session::open(&ctx.app, &spec, &params.wave).await?;
-        let accepted = spec.mapping.explained.iter().map(|it| format!("; accept breaks in {} {}: {}", it.kind, it.field, it.reason));
+        let accepted = spec
+            .mapping
+            .explained
+            .iter()
+            .map(|it| format!("; accept breaks in {} {}: {}", it.kind, it.field, it.reason));
         let summary = format!("migrate {} from {} to {}", spec.selector, spec.source, spec.application);
-        Ok(Admission::new(std::iter::once(summary).chain(accepted).collect::<String>()).approval(APPROVAL_TTL))
+        Ok(Admission::new(std::iter::once(summary).chain(accepted).collect::<String>())
+            .approval(APPROVAL_TTL))
     }
 
-    async fn run(ctx: &mut Context, params: &MigrateWave, step: MigrateStep, operation: &mut Operation) -> ApiResult<Progress> {
+    async fn run(
+        ctx: &mut Context,
+        params: &MigrateWave,
+        step: MigrateStep,
+        operation: &mut Operation,
+    ) -> ApiResult<Progress> {
         let (app, import) = (&ctx.app.clone(), import_name(&params.wave, &operation.metadata.uid));
         if step == MigrateStep::Start {
             let mut wave = require_wave(app, &params.wave, params.generation, &READY).await?;
@@ -97,15 +110,23 @@ impl Workflow for MigrateWorkflow {
             }
             MigrateStep::Release => set_phase(ctx, wave, WavePhase::Migrated)?,
             _ => {
-                let event = if matches!(step, MigrateStep::Preload | MigrateStep::FinalDelta) { "loaded" } else { "reconciled" };
-                return run_job(app, operation, event, |progress, reporter| transfer(session, import, step, progress, reporter)).await;
+                let event = if matches!(step, MigrateStep::Preload | MigrateStep::FinalDelta) {
+                    "loaded"
+                } else {
+                    "reconciled"
+                };
+                return run_job(app, operation, event, |progress, reporter| {
+                    transfer(session, import, step, progress, reporter)
+                })
+                .await;
             }
         }
         Ok(Progress::Done)
     }
 
     async fn undo(ctx: &mut Context, params: &MigrateWave, step: MigrateStep) -> ApiResult<()> {
-        let (wave, import) = (ctx.app.require::<WaveSpec>(&params.wave).await?, import_name(&params.wave, &ctx.operation_uid));
+        let (wave, import) =
+            (ctx.app.require::<WaveSpec>(&params.wave).await?, import_name(&params.wave, &ctx.operation_uid));
         match step {
             MigrateStep::Start if wave.status.import == import => set_phase(ctx, wave, WavePhase::Planned),
             MigrateStep::Preload => {
@@ -116,7 +137,10 @@ impl Workflow for MigrateWorkflow {
             // Before the point of no return, no unit can make the import live.
             MigrateStep::Hold => {
                 let session = Session::open(&ctx.app, &wave.spec, &import).await?;
-                let (legacy, target) = tokio::join!(session.legacy.set_state(LegacyState::Open), session.target.set_state(ImportState::Discarded));
+                let (legacy, target) = tokio::join!(
+                    session.legacy.set_state(LegacyState::Open),
+                    session.target.set_state(ImportState::Discarded)
+                );
                 legacy.and(target).map_err(failed)
             }
             _ => Ok(()),
@@ -125,19 +149,29 @@ impl Workflow for MigrateWorkflow {
 }
 
 /// Loads an extract, reconciles it, or both.
-async fn transfer(session: Session, import: String, step: MigrateStep, mut progress: WaveProgress, mut reporter: Reporter) -> Result<Outcome, Error> {
+async fn transfer(
+    session: Session,
+    import: String,
+    step: MigrateStep,
+    mut progress: WaveProgress,
+    mut reporter: Reporter,
+) -> Result<Outcome, Error> {
     let stage = match step {
         MigrateStep::Preload | MigrateStep::Verify => "full",
         MigrateStep::CatchUp => "catch-up",
         _ => "final",
     };
-    let (extract, _dir) = session.legacy.extract(&format!("{import}-{stage}"), progress.reconciled_through, &session.spec.mapping).await?;
+    let (extract, _dir) = session
+        .legacy
+        .extract(&format!("{import}-{stage}"), progress.reconciled_through, &session.spec.mapping)
+        .await?;
     if step == MigrateStep::Preload {
         session.target.set_state(ImportState::Loading).await?;
     }
     if matches!(step, MigrateStep::Preload | MigrateStep::CatchUp | MigrateStep::FinalDelta) {
         let report = load(&extract, &session.target, false, &mut reporter).await?;
-        let (read, loaded) = report.iter().fold((0, 0), |(read, loaded), it| (read + it.read, loaded + it.loaded));
+        let (read, loaded) =
+            report.iter().fold((0, 0), |(read, loaded), it| (read + it.read, loaded + it.loaded));
         progress.breaks.append(&mut reporter.breaks);
         if step == MigrateStep::Preload {
             if read == 0 {
@@ -146,7 +180,11 @@ async fn transfer(session: Session, import: String, step: MigrateStep, mut progr
             progress.loaded = report;
         }
         if step != MigrateStep::CatchUp {
-            let summary = format!("{read} records up to position {}, of which {} were rejected", extract.position, read - loaded);
+            let summary = format!(
+                "{read} records up to position {}, of which {} were rejected",
+                extract.position,
+                read - loaded
+            );
             return Ok(Outcome { progress, summary, ..Outcome::default() });
         }
     }

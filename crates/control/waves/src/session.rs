@@ -39,20 +39,31 @@ pub(crate) fn failed(error: Error) -> ApiError {
 }
 
 /// Reads a wave that is as it was approved, and in one of the given phases.
-pub(crate) async fn require_wave(app: &App, name: &str, generation: u64, phases: &[WavePhase]) -> ApiResult<Object<WaveSpec>> {
+pub(crate) async fn require_wave(
+    app: &App,
+    name: &str,
+    generation: u64,
+    phases: &[WavePhase],
+) -> ApiResult<Object<WaveSpec>> {
     let wave = app.require::<WaveSpec>(name).await?;
     if wave.metadata.generation != generation {
         return Err(rejected(format!("the wave {name} has changed since the request; request it again")));
     }
     if !phases.contains(&wave.status.phase) {
-        return Err(rejected(format!("the wave {name} is {}", json!(wave.status.phase).as_str().unwrap_or_default())));
+        return Err(rejected(format!(
+            "the wave {name} is {}",
+            json!(wave.status.phase).as_str().unwrap_or_default()
+        )));
     }
     Ok(wave)
 }
 
 /// Allows one wave at a time, because transfers between two held waves would wait for each other.
 pub(crate) fn require_no_other(ctx: &Context) -> ApiResult<()> {
-    let other = ctx.active.iter().find(|it| it.spec.target.kind == WaveSpec::PLURAL && it.status.state != OperationState::Awaiting);
+    let other = ctx
+        .active
+        .iter()
+        .find(|it| it.spec.target.kind == WaveSpec::PLURAL && it.status.state != OperationState::Awaiting);
     other.map_or(Ok(()), |other| Err(rejected(format!("{} is running; wait for it", other.name()))))
 }
 
@@ -63,7 +74,12 @@ pub(crate) fn set_phase(ctx: &mut Context, mut wave: Object<WaveSpec>, phase: Wa
 }
 
 pub(crate) fn progress_of(operation: &Operation) -> WaveProgress {
-    operation.status.result.as_ref().and_then(|result| WaveProgress::deserialize(result).ok()).unwrap_or_default()
+    operation
+        .status
+        .result
+        .as_ref()
+        .and_then(|result| WaveProgress::deserialize(result).ok())
+        .unwrap_or_default()
 }
 
 /// Records that requests are held from the start of the current step.
@@ -78,7 +94,11 @@ pub(crate) fn end_pause(operation: &mut Operation, server: &str) {
     let pause_ms = progress.held_at.map_or(0, |at| now.as_millisecond() - at.as_millisecond());
     progress.pause_ms = Some(pause_ms);
     operation.status.result = Some(json!(progress));
-    operation.status.log("switched", format!("{server} serves the wave; its requests were held for {pause_ms} ms"), now);
+    operation.status.log(
+        "switched",
+        format!("{server} serves the wave; its requests were held for {pause_ms} ms"),
+        now,
+    );
 }
 
 /// Fails a step during which requests are held, if the operation was paused.
@@ -96,45 +116,90 @@ pub(crate) struct Session {
 impl Session {
     /// Sends nothing. Fails with the remedy if either side is not configured.
     pub(crate) async fn open(app: &App, spec: &WaveSpec, import: &str) -> ApiResult<Self> {
-        let (name, application) = (&spec.application, app.require::<ApplicationSpec>(spec.application.as_str()).await?);
+        let (name, application) =
+            (&spec.application, app.require::<ApplicationSpec>(spec.application.as_str()).await?);
         let access = application.spec.hooks.as_ref().and_then(|hooks| hooks.import.as_ref());
-        let access = access.ok_or_else(|| rejected(format!("{name} has no import API; declare spec.hooks.import")))?;
+        let access =
+            access.ok_or_else(|| rejected(format!("{name} has no import API; declare spec.hooks.import")))?;
         let token = match &access.token_file {
-            Some(file) => read_token_file(file.as_ref()).map_err(|error| rejected(format!("spec.hooks.import.token_file: {}", chain(&error))))?,
+            Some(file) => read_token_file(file.as_ref())
+                .map_err(|error| rejected(format!("spec.hooks.import.token_file: {}", chain(&error))))?,
             None => issue_application_token(app, &application, &access.token.request("dujiang-migration"))?,
         };
         let source = app.require::<ExternalSystemSpec>(&spec.source).await?.spec;
         let backend = source.backend.filter(|backend| backend.legacy_of.as_ref() == Some(name));
-        let backend = backend.ok_or_else(|| rejected(format!("set spec.backend.legacy_of of {} to {name}", spec.source)))?;
-        let client = || Ok::<_, ApiError>(anonymous_http_client(app.trust.ca.certificate()).map_err(ApiError::internal)?.https_only(false).connect_timeout(CONNECT_TIMEOUT));
+        let backend = backend
+            .ok_or_else(|| rejected(format!("set spec.backend.legacy_of of {} to {name}", spec.source)))?;
+        let client = || {
+            Ok::<_, ApiError>(
+                anonymous_http_client(app.trust.ca.certificate())
+                    .map_err(ApiError::internal)?
+                    .https_only(false)
+                    .connect_timeout(CONNECT_TIMEOUT),
+            )
+        };
         let adapter = vec![format!("http://{}", SocketAddr::from((source.address, backend.port)))];
-        let adapter = Endpoints::new(client()?.read_timeout(LEGACY_READ_TIMEOUT).build().map_err(ApiError::internal)?, adapter, None);
+        let adapter = Endpoints::new(
+            client()?.read_timeout(LEGACY_READ_TIMEOUT).build().map_err(ApiError::internal)?,
+            adapter,
+            None,
+        );
         let (cache, mut hosts) = (app.cache(), app.hosts_nearest_first());
         hosts.sort_by_key(|host| host.name().parse().is_ok_and(|name| !app.is_reporting(&name)));
-        let gateways = hosts.iter().filter_map(|host| Some(host.spec.gateway_url(&cache.datacenters.get(&host.spec.dc)?.spec.gateway)));
-        let gateways = Endpoints::new(client()?.timeout(GATEWAY_TIMEOUT).build().map_err(ApiError::internal)?, gateways.collect(), Some(token));
-        let units = cache.units.values().filter(|unit| unit.spec.application == *name).map(|unit| unit.spec.slots.clone());
+        let gateways = hosts.iter().filter_map(|host| {
+            Some(host.spec.gateway_url(&cache.datacenters.get(&host.spec.dc)?.spec.gateway))
+        });
+        let gateways = Endpoints::new(
+            client()?.timeout(GATEWAY_TIMEOUT).build().map_err(ApiError::internal)?,
+            gateways.collect(),
+            Some(token),
+        );
+        let units = cache
+            .units
+            .values()
+            .filter(|unit| unit.spec.application == *name)
+            .map(|unit| unit.spec.slots.clone());
         let target = Target::new(gateways, units.collect(), import).map_err(failed)?;
         Ok(Self { spec: spec.clone(), legacy: Legacy { adapter, selector: spec.selector.clone() }, target })
     }
 
     /// Reconciles an extract. An unexplained break makes the outcome a failure.
-    pub(crate) async fn reconcile(&self, extract: &Extract, scope: Scope, mut progress: WaveProgress, reporter: &mut Reporter) -> Result<Outcome, Error> {
+    pub(crate) async fn reconcile(
+        &self,
+        extract: &Extract,
+        scope: Scope,
+        mut progress: WaveProgress,
+        reporter: &mut Reporter,
+    ) -> Result<Outcome, Error> {
         let result = reconcile(extract, &self.target, scope, reporter).await?;
         for found in std::mem::take(&mut reporter.breaks) {
             // The load has already reported a record that it rejected, with the reason.
-            if !progress.breaks.iter().any(|it| (&it.kind, &it.key, &it.field) == (&found.kind, &found.key, &found.field)) {
+            if !progress
+                .breaks
+                .iter()
+                .any(|it| (&it.kind, &it.key, &it.field) == (&found.kind, &found.key, &found.field))
+            {
                 progress.breaks.push(found);
             }
         }
-        let (read, is_failure) = (result.counts.values().map(|(read, _)| read).sum::<u64>(), result.unexplained > 0);
-        let mut summary = format!("{read} records up to position {}: {} unexplained and {} explained breaks", extract.position, result.unexplained, result.explained);
-        if let Some(first) = progress.breaks.iter().find(|it| it.explanation.is_none()).filter(|_| is_failure) {
-            summary = format!("{summary}; the first is {} {} {}: source {}, target {}", first.kind, first.key, first.field, first.source, first.target);
+        let (read, is_failure) =
+            (result.counts.values().map(|(read, _)| read).sum::<u64>(), result.unexplained > 0);
+        let mut summary = format!(
+            "{read} records up to position {}: {} unexplained and {} explained breaks",
+            extract.position, result.unexplained, result.explained
+        );
+        if let Some(first) = progress.breaks.iter().find(|it| it.explanation.is_none()).filter(|_| is_failure)
+        {
+            summary = format!(
+                "{summary}; the first is {} {} {}: source {}, target {}",
+                first.kind, first.key, first.field, first.source, first.target
+            );
         }
         let mut verdicts = result.verdicts();
         if extract.is_delta {
-            verdicts.iter_mut().for_each(|verdict| verdict.name.insert_str(0, &format!("delta up to {}: ", extract.position)));
+            for verdict in &mut verdicts {
+                verdict.name.insert_str(0, &format!("delta up to {}: ", extract.position));
+            }
         }
         if is_failure || !extract.is_delta {
             progress.reconciliation = result;
@@ -145,19 +210,25 @@ impl Session {
 }
 
 /// Runs the current step as a job, and records its progress or its outcome.
-pub(crate) async fn run_job<F>(app: &App, operation: &mut Operation, event: &str, start: impl FnOnce(WaveProgress, Reporter) -> F) -> ApiResult<Progress>
+pub(crate) async fn run_job<F>(
+    app: &App,
+    operation: &mut Operation,
+    event: &str,
+    start: impl FnOnce(WaveProgress, Reporter) -> F,
+) -> ApiResult<Progress>
 where
     F: Future<Output = Result<Outcome, Error>> + Send + 'static,
 {
     let step = operation.status.step.as_ref().map_or("", |step| &step.name);
     let (key, progress) = (format!("{}/{step}", operation.metadata.uid), progress_of(operation));
-    let Outcome { progress, summary, verdicts, is_failure } = match app.extension::<Jobs>().poll(key, |reporter| start(progress.clone(), reporter)).await {
-        JobState::Running(activity) => {
-            operation.status.result = Some(json!(WaveProgress { activity, ..progress }));
-            return Ok(Progress::Waiting);
-        }
-        JobState::Finished(result) => result.map_err(failed)?,
-    };
+    let Outcome { progress, summary, verdicts, is_failure } =
+        match app.extension::<Jobs>().poll(key, |reporter| start(progress.clone(), reporter)).await {
+            JobState::Running(activity) => {
+                operation.status.result = Some(json!(WaveProgress { activity, ..progress }));
+                return Ok(Progress::Waiting);
+            }
+            JobState::Finished(result) => result.map_err(failed)?,
+        };
     let status = &mut operation.status;
     status.result = Some(json!(WaveProgress { activity: String::new(), ..progress }));
     status.log(event, &summary, Timestamp::now());

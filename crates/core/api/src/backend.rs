@@ -36,7 +36,11 @@ impl BackendSpec {
         errors.length(field, self.prefixes.len(), if self.legacy_of.is_some() { 0..=0 } else { 1..=16 });
         if let Some(application) = &self.legacy_of {
             let exists = others.get::<ApplicationSpec>(application.as_str()).is_some();
-            errors.require(exists, "spec.backend.legacy_of", format!("there is no application {application}"));
+            errors.require(
+                exists,
+                "spec.backend.legacy_of",
+                format!("there is no application {application}"),
+            );
         }
         let hosts = others.list::<HostSpec>();
         let is_host = hosts.iter().any(|host| host.spec.address == address);

@@ -62,7 +62,9 @@ impl HooksSpec {
     /// Returns the validation errors, each starting with the field's name.
     pub fn validate(&self) -> Vec<String> {
         let mut errors = self.token.validate();
-        errors.extend(self.import.iter().flat_map(|it| it.token.validate()).map(|error| format!("import.{error}")));
+        errors.extend(
+            self.import.iter().flat_map(|it| it.token.validate()).map(|error| format!("import.{error}")),
+        );
         for (field, command) in [
             ("workload", &self.workload),
             ("checker", &self.checker),

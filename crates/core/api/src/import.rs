@@ -17,7 +17,9 @@ pub type Fields = BTreeMap<String, String>;
 
 /// Whether a routing key can be an alias on a route whose own keys have `native_length` digits.
 pub fn is_alias(key: &str, native_length: usize) -> bool {
-    key.len() != native_length && (6..=32).contains(&key.len()) && key.bytes().all(|byte| byte.is_ascii_digit())
+    key.len() != native_length
+        && (6..=32).contains(&key.len())
+        && key.bytes().all(|byte| byte.is_ascii_digit())
 }
 
 /// The owner of an alias.
@@ -94,7 +96,11 @@ impl ImportState {
         self == next
             || matches!(
                 (self, next),
-                (Loading, Held | Discarded) | (Held, Live | Discarded) | (Live, Draining) | (Draining, Sealed | Live) | (Sealed, Returned | Live)
+                (Loading, Held | Discarded)
+                    | (Held, Live | Discarded)
+                    | (Live, Draining)
+                    | (Draining, Sealed | Live)
+                    | (Sealed, Returned | Live)
             )
     }
 }

@@ -351,7 +351,10 @@ impl CompiledTable {
 }
 
 fn alias_range(rule: &RouteRule, path: &str) -> Option<Range<usize>> {
-    let (true, KeySource::Segment { form: KeyForm::Numeric { length, .. } }) = (rule.aliases, &rule.key) else { return None };
+    let (true, KeySource::Segment { form: KeyForm::Numeric { length, .. } }) = (rule.aliases, &rule.key)
+    else {
+        return None;
+    };
     let start = rule.prefix.len();
     let key = path[start..].split(['/', '?']).next()?;
     is_alias(key, usize::from(*length)).then_some(start..start + key.len())

@@ -49,7 +49,8 @@ impl RequestContext<'_> {
         let Ok(uri) = format!("{prefix}{key}{rest}").parse() else { return unresolved() };
         parts.uri = uri;
         let Some((rewritten, route)) = reroute(&parts, &route) else { return unresolved() };
-        let mut inner = self.outgoing(&rewritten, &route, std::mem::replace(&mut outgoing.payload, Payload::None));
+        let mut inner =
+            self.outgoing(&rewritten, &route, std::mem::replace(&mut outgoing.payload, Payload::None));
         inner.unknown = outgoing.unknown;
         let result = self.attempt_route(&mut inner, &route).await;
         (outgoing.payload, outgoing.unknown) = (inner.payload, inner.unknown);
@@ -61,19 +62,30 @@ impl RequestContext<'_> {
     }
 
     /// Requests the alias's owner. The idempotency key identifies a retry of a request that the legacy system has executed.
-    async fn resolve(&self, request: &ValidRequest<'_>, route: &Route, path: &str) -> Result<AliasTarget, AttemptResult> {
+    async fn resolve(
+        &self,
+        request: &ValidRequest<'_>,
+        route: &Route,
+        path: &str,
+    ) -> Result<AliasTarget, AttemptResult> {
         let mut lookup = Request::get(path).header(header::HOST, "gateway");
         if let Some(key) = request.text(HEADER_IDEMPOTENCY_KEY) {
             lookup = lookup.header(HEADER_IDEMPOTENCY_KEY, key);
         }
         let (parts, ()) = lookup.body(()).map_err(|_| unresolved())?.into_parts();
         let (lookup, route) = reroute(&parts, route).ok_or_else(unresolved)?;
-        let mut context = RequestContext { stats: RequestStats::default(), trace: self.trace.clone(), route: None, ..*self };
+        let mut context = RequestContext {
+            stats: RequestStats::default(),
+            trace: self.trace.clone(),
+            route: None,
+            ..*self
+        };
         let mut outgoing = context.outgoing(&lookup, &route, Payload::None);
         let response = match context.attempt_route(&mut outgoing, &route).await {
             AttemptResult::Response(response) if response.status() == StatusCode::OK => response,
             AttemptResult::Response(response) if response.status() == StatusCode::NOT_FOUND => {
-                let problem = Problem::new(Code::RoutingKeyInvalid, "The application does not resolve aliases.");
+                let problem =
+                    Problem::new(Code::RoutingKeyInvalid, "The application does not resolve aliases.");
                 return Err(AttemptResult::Response(problem_response(&problem)));
             }
             held @ AttemptResult::NotExecuted(_) => return Err(held),
@@ -88,6 +100,7 @@ impl RequestContext<'_> {
 /// Routes a derived request within the application and the table of `route`.
 fn reroute<'p>(parts: &'p request::Parts, route: &Route) -> Option<(ValidRequest<'p>, Route)> {
     let request = ValidRequest::new(parts).ok()?;
-    let target = route.view.compiled.target(route.application, request.path, |name| request.header(name)).ok()?;
+    let target =
+        route.view.compiled.target(route.application, request.path, |name| request.header(name)).ok()?;
     Some((request, Route { target, ..route.clone() }))
 }

@@ -53,7 +53,8 @@ fn resolves_to_internal(path: &[u8]) -> bool {
     let mut names = segments.filter(|segment| !matches!(segment, [] | [b'.']));
     let (first, second) = (names.next().unwrap_or_default(), names.next().unwrap_or_default());
     let is = |segment: &[u8], name: &str| before(segment, b".").eq_ignore_ascii_case(name.as_bytes());
-    INTERNAL_ROOTS.iter().any(|root| is(first, root)) || is(first, "v1") && (is(second, "messages") || is(second, "aliases"))
+    INTERNAL_ROOTS.iter().any(|root| is(first, root))
+        || is(first, "v1") && (is(second, "messages") || is(second, "aliases"))
 }
 
 fn before<'a>(bytes: &'a [u8], delimiters: &[u8]) -> &'a [u8] {

@@ -57,7 +57,11 @@ impl RequestContext<'_> {
     }
 
     /// Forwards the request once along a route.
-    pub(crate) async fn attempt_route(&mut self, outgoing: &mut UpstreamRequest<'_>, route: &Route) -> AttemptResult {
+    pub(crate) async fn attempt_route(
+        &mut self,
+        outgoing: &mut UpstreamRequest<'_>,
+        route: &Route,
+    ) -> AttemptResult {
         let mut in_flight = None;
         let compiled = match route.target {
             Target::Application(application) => {
@@ -82,14 +86,8 @@ impl RequestContext<'_> {
             }
             Target::Backend(backend) => {
                 let unreachable = "The external system cannot be reached.";
-                return Box::pin(self.via(
-                    outgoing,
-                    route,
-                    &route.view.backends[backend],
-                    None,
-                    unreachable,
-                ))
-                .await;
+                return Box::pin(self.via(outgoing, route, &route.view.backends[backend], None, unreachable))
+                    .await;
             }
             Target::Unit(unit) => &route.view.compiled.units[unit],
         };

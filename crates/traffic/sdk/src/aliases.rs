@@ -27,6 +27,7 @@ pub(crate) async fn resolve<A: Application>(
     Parameters(origin): Parameters<Origin>,
     headers: HeaderMap,
 ) -> Result<Json<AliasTarget>, Rejection> {
-    let query = AliasQuery { alias, key: key_of(&headers).ok(), is_message: origin.prefix == "/v1/messages/" };
+    let query =
+        AliasQuery { alias, key: key_of(&headers).ok(), is_message: origin.prefix == "/v1/messages/" };
     Ok(Json(app.resolve(&context, query).await?))
 }

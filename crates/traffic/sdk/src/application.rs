@@ -74,7 +74,11 @@ pub trait Application: Send + Sync + 'static {
     ) -> impl Future<Output = Result<(), Failure>> + Send;
 
     /// The owner of an alias on a route with `aliases`. [`Failure::not_executed`] makes the gateway hold the request.
-    fn resolve(&self, unit: &UnitContext, query: AliasQuery) -> impl Future<Output = Result<AliasTarget, Failure>> + Send {
+    fn resolve(
+        &self,
+        unit: &UnitContext,
+        query: AliasQuery,
+    ) -> impl Future<Output = Result<AliasTarget, Failure>> + Send {
         let _ = (unit, query);
         std::future::ready(Ok(AliasTarget::Legacy))
     }

@@ -215,7 +215,10 @@ async fn instance_middleware(
 
 /// The concurrency limit excludes health checks, so that they succeed under overload.
 async fn unit_middleware(State(layer): State<Arc<UnitLayer>>, request: Request, next: Next) -> Response {
-    let is_internal = request.extensions().get::<MatchedPath>().is_some_and(|path| matches!(path.as_str(), MESSAGES | ALIASES));
+    let is_internal = request
+        .extensions()
+        .get::<MatchedPath>()
+        .is_some_and(|path| matches!(path.as_str(), MESSAGES | ALIASES));
     let caller = layer.caller.filter(|_| !is_internal);
     let serve = async |request| match enter(&layer.state, caller, request, next).await {
         Ok(response) => response,

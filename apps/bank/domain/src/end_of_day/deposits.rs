@@ -235,7 +235,8 @@ impl DepositRow<'_> {
         resolved: &ResolvedRates<'_>,
     ) -> Result<DayOutcome, ProcessingError> {
         let before = self.settled_before();
-        let booked_before = self.state.as_ref().map_or(self.opening.carried_minor, |state| state.booked_minor);
+        let booked_before =
+            self.state.as_ref().map_or(self.opening.carried_minor, |state| state.booked_minor);
         let accrued = accrual.value(day, resolved)?.rounded()?;
         let booked_minor = settled.interest_minor.checked_add(accrued).ok_or(ProcessingError::OutOfRange)?;
         Ok(DayOutcome {

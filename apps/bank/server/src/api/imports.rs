@@ -7,7 +7,9 @@ use axum::routing::{get, post};
 use axum::{Json, Router};
 use dujiang_api::import::{BATCH_RECORDS_MAX, ImportChange, ImportState, RecordBatch, RecordType};
 use dujiang_routing::slot_of;
-use dujiang_sdk::{Code, Failure, KeyedWrite, Rejection, Reply, Transaction, TransactionBody, UnitContext, Write};
+use dujiang_sdk::{
+    Code, Failure, KeyedWrite, Rejection, Reply, Transaction, TransactionBody, UnitContext, Write,
+};
 use serde::{Deserialize, Serialize};
 use serde_json::value::{RawValue, to_raw_value};
 
@@ -26,12 +28,23 @@ type BatchBody = KeyedWrite<RecordBatch, BATCH_BYTES_MAX>;
 type Response = Result<Json<Box<RawValue>>, Rejection>;
 
 pub(crate) fn router() -> Router<Arc<ApiState>> {
-    let bodiless = |action: fn() -> Action| move |access: Access, path: ImportPath| execute(access, path, action());
+    let bodiless =
+        |action: fn() -> Action| move |access: Access, path: ImportPath| execute(access, path, action());
     Router::new()
         .route("/v1/imports/{key}", get(describe))
         .route("/v1/imports/{key}/{import}", get(bodiless(|| Action::Status)).put(change))
-        .route("/v1/imports/{key}/{import}/records", post(|access: Access, path: ImportPath, write: BatchBody| execute(access, path, Action::Load(write.body))))
-        .route("/v1/imports/{key}/{import}/lookup", post(|access: Access, path: ImportPath, write: BatchBody| execute(access, path, Action::Lookup(write.body))))
+        .route(
+            "/v1/imports/{key}/{import}/records",
+            post(|access: Access, path: ImportPath, write: BatchBody| {
+                execute(access, path, Action::Load(write.body))
+            }),
+        )
+        .route(
+            "/v1/imports/{key}/{import}/lookup",
+            post(|access: Access, path: ImportPath, write: BatchBody| {
+                execute(access, path, Action::Lookup(write.body))
+            }),
+        )
         .route("/v1/imports/{key}/{import}/counts", get(bodiless(|| Action::Counts)))
         .route("/v1/imports/{key}/{import}/totals", post(bodiless(|| Action::Totals)))
         .route("/v1/imports/{key}/{import}/export", get(export))
@@ -71,8 +84,13 @@ enum Action {
 
 async fn execute(access: Access, Path((_, import)): ImportPath, action: Action) -> Response {
     let unit = access.whole_unit()?;
-    if !(1..=100).contains(&import.len()) || !import.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-') {
-        return Err(Rejection::new(Code::RequestInvalid, "the name of an import has 1 to 100 of A-Z, a-z, 0-9 and '-'"));
+    if !(1..=100).contains(&import.len())
+        || !import.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
+    {
+        return Err(Rejection::new(
+            Code::RequestInvalid,
+            "the name of an import has 1 to 100 of A-Z, a-z, 0-9 and '-'",
+        ));
     }
     if let Action::Load(batch) | Action::Lookup(batch) = &action {
         check_batch(unit, batch)?;
@@ -87,11 +105,19 @@ async fn execute(access: Access, Path((_, import)): ImportPath, action: Action) 
 }
 
 fn check_batch(unit: &UnitContext, batch: &RecordBatch) -> Result<(), Failure> {
-    let kind = record_types::describe().into_iter().find(|it| it.name == batch.kind).ok_or_else(|| record_types::unknown(&batch.kind))?;
+    let kind = record_types::describe()
+        .into_iter()
+        .find(|it| it.name == batch.kind)
+        .ok_or_else(|| record_types::unknown(&batch.kind))?;
     let mut keys = std::collections::HashSet::with_capacity(batch.records.len());
     for record in &batch.records {
-        if !keys.insert(kind.key.iter().map(|name| record.get(name)).collect::<Vec<_>>()) || keys.len() > BATCH_RECORDS_MAX {
-            return Err(Failure::rejected(Code::RequestInvalid, format!("a batch has at most {BATCH_RECORDS_MAX} records, with distinct keys")));
+        if !keys.insert(kind.key.iter().map(|name| record.get(name)).collect::<Vec<_>>())
+            || keys.len() > BATCH_RECORDS_MAX
+        {
+            return Err(Failure::rejected(
+                Code::RequestInvalid,
+                format!("a batch has at most {BATCH_RECORDS_MAX} records, with distinct keys"),
+            ));
         }
         unit.require(slot_of(record.get(&kind.route_by).map_or(&[][..], String::as_bytes)))?;
     }
@@ -118,7 +144,8 @@ impl TransactionBody for ImportWork<'_> {
                 if !batch.dry_run {
                     lifecycle::admit(tx, import, batch).await?;
                 }
-                let records = Records { import, kind: &batch.kind, dry_run: batch.dry_run, all: &batch.records };
+                let records =
+                    Records { import, kind: &batch.kind, dry_run: batch.dry_run, all: &batch.records };
                 encode(&record_types::load(tx, &records).await?)
             }
             Action::Lookup(batch) => {
@@ -132,7 +159,13 @@ impl TransactionBody for ImportWork<'_> {
             }
             Action::Export(after) => encode(&fallback::export(tx, import, after).await?),
             Action::Unload => {
-                let state = lifecycle::enter(tx, import, [ImportState::Returned, ImportState::Discarded], "be unloaded").await?;
+                let state = lifecycle::enter(
+                    tx,
+                    import,
+                    [ImportState::Returned, ImportState::Discarded],
+                    "be unloaded",
+                )
+                .await?;
                 encode(&fallback::unload(tx, import, state).await?)
             }
         }
@@ -147,7 +180,11 @@ struct CreditRequest {
     text: String,
 }
 
-async fn credit(access: Access, Path(account): Path<String>, write: Write<CreditRequest>) -> Result<Reply, Rejection> {
+async fn credit(
+    access: Access,
+    Path(account): Path<String>,
+    write: Write<CreditRequest>,
+) -> Result<Reply, Rejection> {
     let (to, amount) = (input::routed_account(&access, &account)?, write.body.amount.check()?);
     let work = LegacyCredit { to, amount, text: input::text(&write.body.text)?, key: write.key.as_str() };
     Ok(access.once(&write.key, &work).await?)

@@ -176,7 +176,7 @@ fn to_instruction(
     let here = |agent: &&Agent| same_bank(agent, &instruction.debtor_agent);
     let Some(agent) = transfer.creditor_agent.as_ref().filter(|agent| !here(agent)) else {
         let request = TransferRequest { to: account.to_owned(), amount, text, value_day: None };
-        return request.to_instruction(access.unit(), key, payer);
+        return request.to_instruction(access, key, payer);
     };
     let member = agent.clearing.as_ref().map_or("", |clearing| &clearing.member);
     let name = transfer.creditor.name.as_deref().unwrap_or_default();

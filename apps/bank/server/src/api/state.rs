@@ -33,7 +33,11 @@ pub(crate) struct ApiState {
 }
 
 impl ApiState {
-    pub(crate) fn new(clearing: Option<ClearingConfig>, require_kyc: bool, legacy_number_lengths: Vec<usize>) -> Self {
+    pub(crate) fn new(
+        clearing: Option<ClearingConfig>,
+        require_kyc: bool,
+        legacy_number_lengths: Vec<usize>,
+    ) -> Self {
         Self {
             postings: Batcher::new(PostingEngine, LANES),
             // A lookup takes under a millisecond; a second lane would only halve the batches.

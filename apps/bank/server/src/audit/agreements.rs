@@ -70,7 +70,11 @@ impl StoredAgreement {
         match (kind["type"].as_str()?, class.accruals) {
             ("current", [accrued]) => {
                 let terms = terms(&kind["interest"])?;
-                Some(Product::Deposit(Deposit { carried_minor: self.carried_minor, accrued: (*accrued).to_owned(), terms }))
+                Some(Product::Deposit(Deposit {
+                    carried_minor: self.carried_minor,
+                    accrued: (*accrued).to_owned(),
+                    terms,
+                }))
             }
             ("fixed_term" | "notice_deposit", [accrued]) => {
                 time_deposit(kind, accrued, &Vec::deserialize(self.contract.as_ref()?).ok()?)
@@ -423,8 +427,13 @@ mod tests {
     fn same_day_withdrawal_earns_nothing() {
         let kind = json!({"type": "fixed_term"});
         let contract = json!([{"since": february(1), "contract": null}]);
-        let agreed =
-            StoredAgreement { lent_minor: None, agreement: None, early: None, contract: Some(contract) };
+        let agreed = StoredAgreement {
+            carried_minor: 0,
+            lent_minor: None,
+            agreement: None,
+            early: None,
+            contract: Some(contract),
+        };
         let class = Class::of("personal-term.saving").unwrap();
         assert_eq!(agreed.product(class, &kind), Some(Product::Plain));
         assert_eq!(agreed.product(Class::of("personal-loan").unwrap(), &kind), None);

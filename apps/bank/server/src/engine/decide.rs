@@ -48,7 +48,9 @@ impl PriorPosting {
             InstructionKind::Payment { from, to } if self.kind == PostingKind::PaymentOut => {
                 (from, Some(to.to_string()))
             }
-            InstructionKind::LegacyTransfer { from, to } if self.kind == PostingKind::TransferOut => (from, Some(to.clone())),
+            InstructionKind::LegacyTransfer { from, to } if self.kind == PostingKind::TransferOut => {
+                (from, Some(to.clone()))
+            }
             // The payee's unit may have changed since.
             InstructionKind::Transfer { from, to, .. }
                 if matches!(self.kind, PostingKind::Transfer | PostingKind::TransferOut) =>
@@ -200,7 +202,9 @@ fn post_with_fee(
     let (payer, event) = match instruction.kind {
         InstructionKind::Deposit { to } => (to, FeeEvent::Deposit),
         InstructionKind::Withdrawal { from } => (from, FeeEvent::Withdrawal),
-        InstructionKind::Transfer { from, .. } | InstructionKind::LegacyTransfer { from, .. } => (from, FeeEvent::Transfer),
+        InstructionKind::Transfer { from, .. } | InstructionKind::LegacyTransfer { from, .. } => {
+            (from, FeeEvent::Transfer)
+        }
         InstructionKind::Payment { from, .. } => (from, FeeEvent::TransferOut),
     };
     let posted = build_posting(accounts, instruction, id).and_then(|draft| {
@@ -248,8 +252,14 @@ fn build_posting(
         }
         InstructionKind::LegacyTransfer { from, to } => {
             let legs = debit_to_internal(accounts, *from, amount, IN_TRANSIT)?;
-            let draft = NewPosting::new(id, PostingKind::TransferOut, &from.to_string(), amount, &instruction.text);
-            Ok(NewPosting { state: PostingState::InTransit, to_account: Some(to.clone()), legs: legs.into(), ..draft })
+            let draft =
+                NewPosting::new(id, PostingKind::TransferOut, &from.to_string(), amount, &instruction.text);
+            Ok(NewPosting {
+                state: PostingState::InTransit,
+                to_account: Some(to.clone()),
+                legs: legs.into(),
+                ..draft
+            })
         }
         InstructionKind::Payment { from, to } => {
             let legs = debit_to_internal(accounts, *from, amount, CLEARING)?;

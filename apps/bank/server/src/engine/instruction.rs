@@ -82,7 +82,9 @@ impl PostingInstruction {
         let (first, second) = match self.kind {
             InstructionKind::Deposit { to } => (to, None),
             InstructionKind::Transfer { from, to, same_unit } => (from, same_unit.then_some(to)),
-            InstructionKind::Withdrawal { from } | InstructionKind::LegacyTransfer { from, .. } | InstructionKind::Payment { from, .. } => (from, None),
+            InstructionKind::Withdrawal { from }
+            | InstructionKind::LegacyTransfer { from, .. }
+            | InstructionKind::Payment { from, .. } => (from, None),
         };
         std::iter::once(first).chain(second)
     }

@@ -31,7 +31,10 @@ pub(crate) async fn validate_value_day(
     day: Date,
     today: Date,
 ) -> Result<(), Failure> {
-    if matches!(instruction.kind, InstructionKind::Transfer { same_unit: false, .. } | InstructionKind::LegacyTransfer { .. }) {
+    if matches!(
+        instruction.kind,
+        InstructionKind::Transfer { same_unit: false, .. } | InstructionKind::LegacyTransfer { .. }
+    ) {
         let detail = "only postings within one unit can be back-valued";
         return Err(Failure::rejected(BankCode::AccountInOtherUnit, detail));
     }

@@ -16,7 +16,17 @@ use crate::catalog::products::Catalog;
 use crate::common::business_day::open_day;
 use crate::ledger::account::BANK_MANAGED;
 
-const COMMON: &[&str] = &["number", "customer", "member", "branch", "product", "currency", "balance", "accrued_interest", "state"];
+const COMMON: &[&str] = &[
+    "number",
+    "customer",
+    "member",
+    "branch",
+    "product",
+    "currency",
+    "balance",
+    "accrued_interest",
+    "state",
+];
 
 const CUSTOMERS: &str = "
     SELECT wanted FROM unnest($1::text[]) AS wanted
@@ -64,15 +74,24 @@ struct Reference {
     today: Date,
 }
 
-fn parse<'a>(records: &Records<'_>, record: Record<'a>, Reference { catalog, members, today }: &Reference) -> Parsed<ImportedAccount<'a>> {
-    record.allow(&[COMMON, match records.kind {
-        "account" => &["overdraft_limit"],
-        "time-deposit" => &["linked_account", "rate", "term_start", "months", "renews"],
-        _ => &["linked_account", "rate", "period_start", "instalments", "method"],
-    }])?;
-    let ((member, branch), code, currency) = (place(record, members)?, record.text("product")?, record.currency()?);
+fn parse<'a>(
+    records: &Records<'_>,
+    record: Record<'a>,
+    Reference { catalog, members, today }: &Reference,
+) -> Parsed<ImportedAccount<'a>> {
+    record.allow(&[
+        COMMON,
+        match records.kind {
+            "account" => &["overdraft_limit"],
+            "time-deposit" => &["linked_account", "rate", "term_start", "months", "renews"],
+            _ => &["linked_account", "rate", "period_start", "instalments", "method"],
+        },
+    ])?;
+    let ((member, branch), code, currency) =
+        (place(record, members)?, record.text("product")?, record.currency()?);
     let line = catalog.line(code).map_err(|_| "product: is not in the catalog; launch it first")?;
-    let (version, product) = line.on_offer(member, "", *today).map_err(|_| "product: is not on offer to the member")?;
+    let (version, product) =
+        line.on_offer(member, "", *today).map_err(|_| "product: is not on offer to the member")?;
     let is_suitable = match &product.kind {
         ProductKind::Current { interest } => records.kind == "account" && interest.compounds,
         ProductKind::FixedTerm { .. } => records.kind == "time-deposit",
@@ -80,21 +99,36 @@ fn parse<'a>(records: &Records<'_>, record: Record<'a>, Reference { catalog, mem
         _ => false,
     };
     if !is_suitable || product.currency != currency {
-        return Err(format!("product: is not a product for a record of type {} in this currency", records.kind));
+        return Err(format!(
+            "product: is not a product for a record of type {} in this currency",
+            records.kind
+        ));
     }
     record.text("balance")?;
-    let mut position = Position { balance: record.minor("balance")?, accrued: record.minor("accrued_interest")?, ..Position::default() };
+    let mut position = Position {
+        balance: record.minor("balance")?,
+        accrued: record.minor("accrued_interest")?,
+        ..Position::default()
+    };
     let state = record.text_or("state", "active")?;
-    if !matches!(state, "active" | "dormant" | "closed") || state == "closed" && position != Position::default() {
+    if !matches!(state, "active" | "dormant" | "closed")
+        || state == "closed" && position != Position::default()
+    {
         return Err("state: must be active or dormant, or closed without balance and interest".to_owned());
     }
-    let limit_minor = if records.kind == "loan" { position.balance } else { -record.minor("overdraft_limit")? };
+    let limit_minor =
+        if records.kind == "loan" { position.balance } else { -record.minor("overdraft_limit")? };
     if limit_minor > 0 || position.balance < limit_minor {
         return Err("balance: is below the overdraft limit, or has the wrong sign".to_owned());
     }
     let mut contract = None;
     if records.kind != "account" && state != "closed" {
-        let terms = Contract::parse(record, &product.kind, Money::new(position.balance, currency), (catalog, *today))?;
+        let terms = Contract::parse(
+            record,
+            &product.kind,
+            Money::new(position.balance, currency),
+            (catalog, *today),
+        )?;
         if let Contract::Deposit { deposit, .. } = &terms {
             position.adjustment = contracts::accrued(deposit, *today)? - position.accrued;
         }
@@ -106,7 +140,12 @@ fn parse<'a>(records: &Records<'_>, record: Record<'a>, Reference { catalog, mem
         name: number.to_string(),
         legacy_number: record.number("number")?,
         customer: record.customer()?,
-        booking: Booking { member: member.to_owned(), branch: branch.to_owned(), product: code.to_owned(), currency },
+        booking: Booking {
+            member: member.to_owned(),
+            branch: branch.to_owned(),
+            product: code.to_owned(),
+            currency,
+        },
         version: i32::try_from(version).map_err(|error| error.to_string())?,
         limit_minor,
         state,
@@ -117,10 +156,13 @@ fn parse<'a>(records: &Records<'_>, record: Record<'a>, Reference { catalog, mem
 
 /// Checks an account against its stored version and its linked account.
 fn check(account: &ImportedAccount<'_>, stored: &HashMap<String, StoredAccount>) -> Parsed<()> {
-    let is_closed = |stored: &StoredAccount| stored.row.try_get("state").is_ok_and(|state: &str| state == "closed");
+    let is_closed =
+        |stored: &StoredAccount| stored.row.try_get("state").is_ok_and(|state: &str| state == "closed");
     if let Some(old) = stored.get(&account.name) {
         if old.row.try_get("legacy_number").ok() != Some(account.legacy_number) {
-            return Err("number: collides with another account; repeat the import under another name".to_owned());
+            return Err(
+                "number: collides with another account; repeat the import under another name".to_owned()
+            );
         }
         if old.booking != account.booking || is_closed(old) && account.state != "closed" {
             return Err("number: its member, branch, product or currency changed, or it was reopened; start a new import".to_owned());
@@ -129,22 +171,35 @@ fn check(account: &ImportedAccount<'_>, stored: &HashMap<String, StoredAccount>)
     let Some((linked, _)) = &account.contract else { return Ok(()) };
     let is_suitable = |linked: &StoredAccount| {
         let is_current = linked.row.try_get("is_managed").is_ok_and(|is_managed: bool| !is_managed);
-        is_current && !is_closed(linked) && (&linked.booking.member, linked.booking.currency) == (&account.booking.member, account.booking.currency)
+        is_current
+            && !is_closed(linked)
+            && (&linked.booking.member, linked.booking.currency)
+                == (&account.booking.member, account.booking.currency)
     };
     if stored.get(&linked.to_string()).is_some_and(is_suitable) {
         return Ok(());
     }
-    Err("linked_account: must be an open current account of the same customer, member and currency".to_owned())
+    Err("linked_account: must be an open current account of the same customer, member and currency"
+        .to_owned())
 }
 
-pub(super) async fn load(tx: &Transaction, records: &Records<'_>, result: &mut BatchResult) -> Result<(), Failure> {
-    let reference = Reference { catalog: Catalog::read(tx).await?, members: members(tx).await?, today: open_day(tx).await? };
+pub(super) async fn load(
+    tx: &Transaction,
+    records: &Records<'_>,
+    result: &mut BatchResult,
+) -> Result<(), Failure> {
+    let reference = Reference {
+        catalog: Catalog::read(tx).await?,
+        members: members(tx).await?,
+        today: open_day(tx).await?,
+    };
     let rows = accepted(records.indexed(), result, |record| parse(records, record, &reference));
     if records.dry_run {
         return Ok(());
     }
     let linked = rows.iter().filter_map(|(_, account)| Some(account.contract.as_ref()?.0.to_string()));
-    let stored = StoredAccount::read(tx, &[column(&rows, |it| it.name.clone()), linked.collect()].concat()).await?;
+    let stored =
+        StoredAccount::read(tx, &[column(&rows, |it| it.name.clone()), linked.collect()].concat()).await?;
     let missing = tx.query(CUSTOMERS, &[&column(&rows, |it| it.customer)]).await?;
     let missing = missing.iter().map(|row| row.try_get(0)).collect::<Result<HashSet<&str>, _>>()?;
     let rows = accepted(rows, result, |account| {
@@ -156,9 +211,14 @@ pub(super) async fn load(tx: &Transaction, records: &Records<'_>, result: &mut B
     let mut postings = Vec::with_capacity(rows.len());
     for (_, account) in &rows {
         let old = stored.get(&account.name).map(|old| old.position).unwrap_or_default();
-        postings.extend(account.booking.postings((records.import, MIGRATION), &account.name, (old, account.position))?);
+        postings.extend(account.booking.postings(
+            (records.import, MIGRATION),
+            &account.name,
+            (old, account.position),
+        )?);
     }
-    let (existing, new): (Vec<_>, Vec<_>) = rows.into_iter().partition(|(_, account)| stored.contains_key(&account.name));
+    let (existing, new): (Vec<_>, Vec<_>) =
+        rows.into_iter().partition(|(_, account)| stored.contains_key(&account.name));
     insert(tx, records, reference.today, &new).await?;
     if existing.is_empty() {
         post(tx, postings).await?;
@@ -167,15 +227,33 @@ pub(super) async fn load(tx: &Transaction, records: &Records<'_>, result: &mut B
         let (names, limits) = (column(&existing, |it| &it.name), column(&existing, |it| it.limit_minor));
         tx.query(LOWER_LIMITS, &[&names, &limits]).await?;
         post(tx, postings).await?;
-        let closed: Vec<&str> = existing.iter().filter(|(_, it)| it.state == "closed").map(|(_, it)| it.name.as_str()).collect();
+        let closed: Vec<&str> =
+            existing.iter().filter(|(_, it)| it.state == "closed").map(|(_, it)| it.name.as_str()).collect();
         tx.query(END_CONTRACTS, &[&closed, &reference.today]).await?;
-        tx.query(UPDATE, &[&names, &limits, &column(&existing, |it| it.position.accrued), &column(&existing, |it| it.state)]).await?;
+        tx.query(
+            UPDATE,
+            &[
+                &names,
+                &limits,
+                &column(&existing, |it| it.position.accrued),
+                &column(&existing, |it| it.state),
+            ],
+        )
+        .await?;
     }
-    let with_contract = new.iter().chain(&existing).filter_map(|(_, it)| it.contract.as_ref().map(|(linked, terms)| (it.number, *linked, terms)));
+    let with_contract = new
+        .iter()
+        .chain(&existing)
+        .filter_map(|(_, it)| it.contract.as_ref().map(|(linked, terms)| (it.number, *linked, terms)));
     contracts::write(tx, reference.today, &with_contract.collect::<Vec<_>>()).await
 }
 
-async fn insert(tx: &Transaction, records: &Records<'_>, today: Date, new: &[(usize, ImportedAccount<'_>)]) -> Result<(), Failure> {
+async fn insert(
+    tx: &Transaction,
+    records: &Records<'_>,
+    today: Date,
+    new: &[(usize, ImportedAccount<'_>)],
+) -> Result<(), Failure> {
     let blocks = if records.kind == "account" { 0 } else { BANK_MANAGED };
     tx.query(
         INSERT,

@@ -59,19 +59,38 @@ fn past_date(record: Record<'_>, name: &str, today: Date) -> Parsed<Date> {
 
 /// The interest that end-of-day processing has booked for a deposit by the start of `day`.
 pub(super) fn accrued(deposit: &FixedDeposit, day: Date) -> Parsed<i64> {
-    deposit.accrued(day).and_then(dujiang_bank_domain::rules::interest::Interest::rounded).map_err(|error| error.to_string())
+    deposit
+        .accrued(day)
+        .and_then(dujiang_bank_domain::rules::interest::Interest::rounded)
+        .map_err(|error| error.to_string())
 }
 
 impl Contract {
-    pub(super) fn parse(record: Record<'_>, kind: &ProductKind, balance: Money, (catalog, today): (&Catalog, Date)) -> Parsed<Self> {
+    pub(super) fn parse(
+        record: Record<'_>,
+        kind: &ProductKind,
+        balance: Money,
+        (catalog, today): (&Catalog, Date),
+    ) -> Parsed<Self> {
         let holidays = catalog.tables.holidays(today).map_err(|error| error.to_string())?;
         match kind {
             ProductKind::FixedTerm { count, business_days, .. } if balance.minor > 0 => {
-                let (opened, months) = (past_date(record, "term_start", today)?, record.parse("months", "a number of months")?);
-                let deposit = FixedDeposit { principal: balance, opened, months, rate: rate(record)?, count: *count, ends: None };
-                let deposit = deposit.adjust_maturity(*business_days, holidays).map_err(|error| error.to_string())?;
+                let (opened, months) =
+                    (past_date(record, "term_start", today)?, record.parse("months", "a number of months")?);
+                let deposit = FixedDeposit {
+                    principal: balance,
+                    opened,
+                    months,
+                    rate: rate(record)?,
+                    count: *count,
+                    ends: None,
+                };
+                let deposit =
+                    deposit.adjust_maturity(*business_days, holidays).map_err(|error| error.to_string())?;
                 if !deposit.maturity().is_ok_and(|maturity| maturity > today) {
-                    return Err("term_start: the term has ended; renew or pay out the deposit first".to_owned());
+                    return Err(
+                        "term_start: the term has ended; renew or pay out the deposit first".to_owned()
+                    );
                 }
                 Ok(Self::Deposit { deposit, renews: record.parse("renews", "true or false")? })
             }
@@ -79,10 +98,14 @@ impl Contract {
                 let start = past_date(record, "period_start", today)?;
                 let agreement = loan_agreement(record, product, start)?;
                 // The outstanding principal is amortized over the remaining instalments, so any legacy balance is met exactly.
-                let rows = schedule(&agreement.terms, Money::new(-balance.minor, balance.currency), start, None);
+                let rows =
+                    schedule(&agreement.terms, Money::new(-balance.minor, balance.currency), start, None);
                 let mut state = LoanState::term_loan(today, &rows.map_err(|error| error.to_string())?);
                 if state.dues.first().is_none_or(|first| first.instalment.due < today) {
-                    return Err("period_start: an instalment is overdue, and loans in arrears cannot be imported".to_owned());
+                    return Err(
+                        "period_start: an instalment is overdue, and loans in arrears cannot be imported"
+                            .to_owned(),
+                    );
                 }
                 state.adjust_due_dates(&agreement, holidays).map_err(|error| error.to_string())?;
                 state.booked.interest_minor = -record.minor("accrued_interest")?;
@@ -94,11 +117,24 @@ impl Contract {
 }
 
 fn loan_agreement(record: Record<'_>, product: &TermLoan, start: Date) -> Parsed<LoanAgreement> {
-    let method = enum_from_text(record.text("method")?).map_err(|_| "method: must be equal_instalments, equal_principal or bullet")?;
-    let periods = Some(record.parse::<u16>("instalments", "a number")?).filter(|periods| *periods <= 600).ok_or("instalments: at most 600")?;
+    let method = enum_from_text(record.text("method")?)
+        .map_err(|_| "method: must be equal_instalments, equal_principal or bullet")?;
+    let periods = Some(record.parse::<u16>("instalments", "a number")?)
+        .filter(|periods| *periods <= 600)
+        .ok_or("instalments: at most 600")?;
     Ok(LoanAgreement {
-        terms: LoanTerms { method, rate: rate(record)?, count: product.count, every_months: product.every_months, periods },
-        floating: product.repricing.map(|repricing| FloatingRate { rate: product.rate.clone(), repricing, drawn: start }),
+        terms: LoanTerms {
+            method,
+            rate: rate(record)?,
+            count: product.count,
+            every_months: product.every_months,
+            periods,
+        },
+        floating: product.repricing.map(|repricing| FloatingRate {
+            rate: product.rate.clone(),
+            repricing,
+            drawn: start,
+        }),
         business_days: product.business_days,
         penalty: product.penalty,
         order: product.order.clone(),
@@ -107,14 +143,21 @@ fn loan_agreement(record: Record<'_>, product: &TermLoan, start: Date) -> Parsed
 }
 
 /// Stores or replaces contracts, each given with its account and the linked current account.
-pub(super) async fn write(tx: &Transaction, today: Date, all: &[(AccountNumber, AccountNumber, &Contract)]) -> Result<(), Failure> {
+pub(super) async fn write(
+    tx: &Transaction,
+    today: Date,
+    all: &[(AccountNumber, AccountNumber, &Contract)],
+) -> Result<(), Failure> {
     let (mut accounts, mut linked, mut documents) = (Vec::new(), Vec::new(), Vec::new());
-    let (mut principals, mut starts, mut interests, mut dues) = (Vec::new(), Vec::new(), Vec::new(), Vec::new());
+    let (mut principals, mut starts, mut interests, mut dues) =
+        (Vec::new(), Vec::new(), Vec::new(), Vec::new());
     for (account, current, contract) in all {
         accounts.push(account.to_string());
         linked.push(current.to_string());
         match contract {
-            Contract::Deposit { deposit, renews } => documents.push(json!(Holding::FixedTerm { deposit: deposit.clone(), renews: *renews })),
+            Contract::Deposit { deposit, renews } => {
+                documents.push(json!(Holding::FixedTerm { deposit: deposit.clone(), renews: *renews }))
+            }
             Contract::Loan(loan) => {
                 let (agreement, state) = &**loan;
                 documents.push(json!(agreement));
@@ -128,9 +171,15 @@ pub(super) async fn write(tx: &Transaction, today: Date, all: &[(AccountNumber, 
     // A batch has one type of record.
     match all.first() {
         None => Ok(()),
-        Some((.., Contract::Deposit { .. })) => tx.query(UPSERT_DEPOSITS, &[&accounts, &linked, &documents, &today]).await.map(drop),
+        Some((.., Contract::Deposit { .. })) => {
+            tx.query(UPSERT_DEPOSITS, &[&accounts, &linked, &documents, &today]).await.map(drop)
+        }
         Some((.., Contract::Loan(_))) => {
-            tx.query(UPSERT_LOANS, &[&accounts, &principals, &documents, &starts, &linked, &interests, &today]).await?;
+            tx.query(
+                UPSERT_LOANS,
+                &[&accounts, &principals, &documents, &starts, &linked, &interests, &today],
+            )
+            .await?;
             insert_instalments(tx, &dues).await
         }
     }
@@ -155,7 +204,10 @@ pub(super) fn describe_loan(agreement: &LoanAgreement, row: &Row) -> Result<Fiel
     Ok(fields([
         ("rate", percent(agreement.terms.rate)),
         ("method", enum_to_text(&agreement.terms.method)?),
-        ("period_start", row.try_get::<_, Option<Date>>("period_start")?.map(|day| day.to_string()).unwrap_or_default()),
+        (
+            "period_start",
+            row.try_get::<_, Option<Date>>("period_start")?.map(|day| day.to_string()).unwrap_or_default(),
+        ),
         ("instalments", row.try_get::<_, i64>("instalments")?.to_string()),
     ]))
 }

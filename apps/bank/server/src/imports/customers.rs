@@ -18,7 +18,11 @@ const NAMES: &str = "
     SELECT (SELECT name FROM customers WHERE customer = wanted AND import_id IS NOT NULL)
     FROM unnest($1::text[]) WITH ORDINALITY AS keys (wanted, place) ORDER BY place";
 
-pub(super) async fn load(tx: &Transaction, records: &Records<'_>, result: &mut BatchResult) -> Result<(), Failure> {
+pub(super) async fn load(
+    tx: &Transaction,
+    records: &Records<'_>,
+    result: &mut BatchResult,
+) -> Result<(), Failure> {
     let rows = accepted(records.indexed(), result, |record| {
         record.allow(&[&["customer", "name"]])?;
         Ok((record.customer()?, record.text("name")?))
@@ -26,10 +30,15 @@ pub(super) async fn load(tx: &Transaction, records: &Records<'_>, result: &mut B
     let conflicts = tx.query(CONFLICTS, &[&column(&rows, |row| row.0), &column(&rows, |row| row.1)]).await?;
     let conflicts = conflicts.iter().map(|row| row.try_get(0)).collect::<Result<Vec<&str>, _>>()?;
     let rows = accepted(rows, result, |row| {
-        if conflicts.contains(&row.0) { Err("customer: the number belongs to an existing customer".to_owned()) } else { Ok(row) }
+        if conflicts.contains(&row.0) {
+            Err("customer: the number belongs to an existing customer".to_owned())
+        } else {
+            Ok(row)
+        }
     });
     if !records.dry_run {
-        tx.query(UPSERT, &[&column(&rows, |row| row.0), &column(&rows, |row| row.1), &records.import]).await?;
+        tx.query(UPSERT, &[&column(&rows, |row| row.0), &column(&rows, |row| row.1), &records.import])
+            .await?;
     }
     Ok(())
 }

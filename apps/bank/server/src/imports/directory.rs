@@ -1,7 +1,9 @@
 //! The directory of legacy account and card numbers, by which gateways route.
 
 use dujiang_api::import::{AliasTarget, BatchResult, Fields, ImportState};
-use dujiang_sdk::{AliasQuery, Batch, BatchPlan, BoundStatement, Code, Failure, FencedConnection, Transaction, check_key};
+use dujiang_sdk::{
+    AliasQuery, Batch, BatchPlan, BoundStatement, Code, Failure, FencedConnection, Transaction, check_key,
+};
 use tokio_postgres::Row;
 
 use super::record::{Record, Records, accepted, column, fields};
@@ -18,8 +20,7 @@ const UPSERT: &str = "
     INSERT INTO legacy_numbers (number, account, import_id) SELECT *, $3::text FROM unnest($1::text[], $2::text[])
     ON CONFLICT (number) DO UPDATE SET account = excluded.account, import_id = excluded.import_id
     WHERE legacy_numbers.account <> excluded.account";
-const INSERT_REQUESTS: &str =
-    "INSERT INTO legacy_requests (number, idempotency_key) SELECT * FROM unnest($1::text[], $2::text[]) ON CONFLICT DO NOTHING";
+const INSERT_REQUESTS: &str = "INSERT INTO legacy_requests (number, idempotency_key) SELECT * FROM unnest($1::text[], $2::text[]) ON CONFLICT DO NOTHING";
 
 fn state(row: &Row) -> Result<Option<ImportState>, Failure> {
     row.try_get::<_, Option<&str>>("state")?.map(enum_from_text).transpose()
@@ -37,10 +38,16 @@ impl Batch for AliasLookup {
 
     fn conflict_keys(_: &AliasQuery, _: &mut dyn FnMut(u64)) {}
 
-    async fn decide(&self, connection: FencedConnection<'_>, queries: &[&AliasQuery]) -> Result<BatchPlan<Self>, Failure> {
-        let (numbers, keys): (Vec<_>, Vec<_>) = queries.iter().map(|it| (it.alias.as_str(), it.key.as_deref())).unzip();
+    async fn decide(
+        &self,
+        connection: FencedConnection<'_>,
+        queries: &[&AliasQuery],
+    ) -> Result<BatchPlan<Self>, Failure> {
+        let (numbers, keys): (Vec<_>, Vec<_>) =
+            queries.iter().map(|it| (it.alias.as_str(), it.key.as_deref())).unzip();
         let (tx, rows) = connection.begin(&[BoundStatement::new(RESOLVE, &[&numbers, &keys])]).await?;
-        let responses = rows.iter().flatten().zip(queries).map(|(row, query)| target(row, query.is_message)).collect();
+        let responses =
+            rows.iter().flatten().zip(queries).map(|(row, query)| target(row, query.is_message)).collect();
         Ok(BatchPlan { responses, tx, writes: () })
     }
 
@@ -53,7 +60,9 @@ fn target(row: &Row, is_message: bool) -> Result<AliasTarget, Failure> {
     match state(row)? {
         // Only the legacy system has the original response.
         _ if row.try_get("is_retry")? => Ok(AliasTarget::Legacy),
-        None | Some(ImportState::Loading | ImportState::Returned | ImportState::Discarded) => Ok(AliasTarget::Legacy),
+        None | Some(ImportState::Loading | ImportState::Returned | ImportState::Discarded) => {
+            Ok(AliasTarget::Legacy)
+        }
         Some(ImportState::Live) => Ok(AliasTarget::Key(row.try_get("account")?)),
         Some(ImportState::Draining) if is_message => Ok(AliasTarget::Key(row.try_get("account")?)),
         Some(ImportState::Held | ImportState::Draining | ImportState::Sealed) => {
@@ -66,11 +75,18 @@ async fn resolve(tx: &Transaction, records: &Records<'_>) -> Result<Vec<Row>, Fa
     tx.query(RESOLVE, &[&records.keys(|it| it.number("number")), &records.keys(|it| it.text("key"))]).await
 }
 
-pub(super) async fn load_numbers(tx: &Transaction, records: &Records<'_>, result: &mut BatchResult) -> Result<(), Failure> {
+pub(super) async fn load_numbers(
+    tx: &Transaction,
+    records: &Records<'_>,
+    result: &mut BatchResult,
+) -> Result<(), Failure> {
     let mut owners = Vec::with_capacity(records.all.len());
     for row in resolve(tx, records).await? {
         let is_free = matches!(state(&row)?, None | Some(ImportState::Returned | ImportState::Discarded));
-        owners.push(row.try_get::<_, Option<String>>("import_id")?.filter(|owner| !is_free && owner != records.import));
+        owners.push(
+            row.try_get::<_, Option<String>>("import_id")?
+                .filter(|owner| !is_free && owner != records.import),
+        );
     }
     let with_owners = records.indexed().zip(owners).map(|((index, record), owner)| (index, (record, owner)));
     let rows = accepted(with_owners, result, |(record, owner)| {
@@ -79,13 +95,17 @@ pub(super) async fn load_numbers(tx: &Transaction, records: &Records<'_>, result
         Ok((record.number("number")?, record.account(records.import, "account")?.to_string()))
     });
     if !records.dry_run {
-        tx.query(UPSERT, &[&column(&rows, |row| row.0), &column(&rows, |row| &row.1), &records.import]).await?;
+        tx.query(UPSERT, &[&column(&rows, |row| row.0), &column(&rows, |row| &row.1), &records.import])
+            .await?;
     }
     Ok(())
 }
 
 /// The directory stores only the bank's account number, so a number that leads to another account counts as missing.
-pub(super) async fn lookup_numbers(tx: &Transaction, records: &Records<'_>) -> Result<Vec<Option<Fields>>, Failure> {
+pub(super) async fn lookup_numbers(
+    tx: &Transaction,
+    records: &Records<'_>,
+) -> Result<Vec<Option<Fields>>, Failure> {
     let rows = resolve(tx, records).await?;
     let found = rows.iter().zip(records.all).map(|(row, record)| {
         let expected = Record(record).account(records.import, "account").map(String::from);
@@ -95,10 +115,17 @@ pub(super) async fn lookup_numbers(tx: &Transaction, records: &Records<'_>) -> R
     found.collect()
 }
 
-pub(super) async fn load_requests(tx: &Transaction, records: &Records<'_>, result: &mut BatchResult) -> Result<(), Failure> {
+pub(super) async fn load_requests(
+    tx: &Transaction,
+    records: &Records<'_>,
+    result: &mut BatchResult,
+) -> Result<(), Failure> {
     let rows = accepted(records.indexed(), result, |record| {
         record.allow(&[&["number", "key"]])?;
-        Ok((record.number("number")?, check_key(record.text("key")?).map_err(|problem| format!("key: {}", problem.detail))?))
+        Ok((
+            record.number("number")?,
+            check_key(record.text("key")?).map_err(|problem| format!("key: {}", problem.detail))?,
+        ))
     });
     if !records.dry_run {
         tx.query(INSERT_REQUESTS, &[&column(&rows, |row| row.0), &column(&rows, |row| row.1)]).await?;
@@ -106,10 +133,14 @@ pub(super) async fn load_requests(tx: &Transaction, records: &Records<'_>, resul
     Ok(())
 }
 
-pub(super) async fn lookup_requests(tx: &Transaction, records: &Records<'_>) -> Result<Vec<Option<Fields>>, Failure> {
+pub(super) async fn lookup_requests(
+    tx: &Transaction,
+    records: &Records<'_>,
+) -> Result<Vec<Option<Fields>>, Failure> {
     let rows = resolve(tx, records).await?;
     let found = rows.iter().zip(records.all).map(|(row, record)| {
-        let key = || fields(["number", "key"].map(|name| (name, record.get(name).cloned().unwrap_or_default())));
+        let key =
+            || fields(["number", "key"].map(|name| (name, record.get(name).cloned().unwrap_or_default())));
         Ok(row.try_get::<_, bool>("is_retry")?.then(key))
     });
     found.collect()

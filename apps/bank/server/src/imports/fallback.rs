@@ -37,7 +37,8 @@ const BLOCKERS: &str = "
             SELECT account, paid_to AS linked FROM payees UNION ALL SELECT account, repaid_from FROM loan_agreements
         ) AS links JOIN accounts USING (account) WHERE import_id IS NULL AND state <> 'closed'
     ) AS changes JOIN accounts USING (account) WHERE import_id = $1 GROUP BY reason";
-const ACCOUNTS: &str = "SELECT account FROM accounts WHERE import_id = $1 AND account > $2 ORDER BY account LIMIT $3";
+const ACCOUNTS: &str =
+    "SELECT account FROM accounts WHERE import_id = $1 AND account > $2 ORDER BY account LIMIT $3";
 /// A key belongs to the account that its request named. That of a transfer's credit is the message's ID.
 const ENTRIES: &str = "
     SELECT posting, legacy_number, kind, sum(entries.amount_minor)::bigint AS amount_minor, entries.currency, postings.booking_day, text,
@@ -52,12 +53,18 @@ const ADVANCE: &str = "UPDATE imports SET unloaded_through = $2, is_unloaded = $
 /// The number of operations whose outcome is open, and the changes that the export cannot express.
 pub(super) async fn obstacles(tx: &Transaction, import: &str) -> Result<(u64, Vec<String>), Failure> {
     let pending: i64 = tx.query_one(PENDING, &[&import]).await?.try_get(0)?;
-    let blockers = tx.query(BLOCKERS, &[&import]).await?.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?;
+    let blockers =
+        tx.query(BLOCKERS, &[&import]).await?.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?;
     Ok((pending.unsigned_abs(), blockers))
 }
 
 async fn page(tx: &Transaction, import: &str, after: &str) -> Result<Vec<String>, Failure> {
-    Ok(tx.query(ACCOUNTS, &[&import, &after, &PAGE]).await?.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?)
+    Ok(tx
+        .query(ACCOUNTS, &[&import, &after, &PAGE])
+        .await?
+        .iter()
+        .map(|row| row.try_get(0))
+        .collect::<Result<_, _>>()?)
 }
 
 /// The postings of a page of accounts. Once a day has closed, a record of the kind `accrual` states each one's accrued interest.
@@ -108,7 +115,11 @@ pub(crate) async fn unload(tx: &Transaction, import: &str, state: ImportState) -
     let accounts = page(tx, import, progress.try_get("unloaded_through")?).await?;
     let mut postings = Vec::new();
     for (name, account) in StoredAccount::read(tx, &accounts).await? {
-        postings.extend(account.booking.postings((import, counter), &name, (account.position, Position::default()))?);
+        postings.extend(account.booking.postings(
+            (import, counter),
+            &name,
+            (account.position, Position::default()),
+        )?);
     }
     post(tx, postings).await?;
     tx.query(END_CONTRACTS, &[&accounts, &open_day(tx).await?]).await?;

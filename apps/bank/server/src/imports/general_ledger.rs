@@ -25,7 +25,8 @@ const UPSERT: &str = "
     INSERT INTO imported_balances (import_id, gl, currency, balance_minor) SELECT $1::text, * FROM unnest($2::text[], $3::text[], $4::bigint[])
     ON CONFLICT (import_id, gl, currency) DO UPDATE SET balance_minor = excluded.balance_minor";
 /// The caller has locked the import, so all of the import's entries up to the sequence's value are visible.
-const RANGE: &str = "SELECT totaled_through, (SELECT last_value FROM entry_number) FROM imports WHERE import_id = $1";
+const RANGE: &str =
+    "SELECT totaled_through, (SELECT last_value FROM entry_number) FROM imports WHERE import_id = $1";
 const ADD_TOTALS: &str = "
     WITH advanced AS (UPDATE imports SET totaled_through = $3 WHERE import_id = $1)
     INSERT INTO import_totals (import_id, gl, currency, balance_minor)
@@ -36,7 +37,12 @@ const ADD_TOTALS: &str = "
 const TOTALS: &str = "SELECT gl, currency, balance_minor FROM import_totals WHERE import_id = $1";
 
 pub(super) async fn members(tx: &Transaction) -> Result<HashSet<String>, Failure> {
-    Ok(tx.query("SELECT member FROM members", &[]).await?.iter().map(|row| row.try_get(0)).collect::<Result<_, _>>()?)
+    Ok(tx
+        .query("SELECT member FROM members", &[])
+        .await?
+        .iter()
+        .map(|row| row.try_get(0))
+        .collect::<Result<_, _>>()?)
 }
 
 /// A record's member and branch.
@@ -46,27 +52,44 @@ pub(super) fn place<'a>(record: Record<'a>, members: &HashSet<String>) -> Parsed
         return Err("member: is not a credit union of the group".to_owned());
     }
     let is_valid = booking_entity(member, branch).is_ok() && branch != CENTRE;
-    is_valid.then_some((member, branch)).ok_or_else(|| format!("branch: must have 1 to 32 of a-z, 0-9 and '-', and must not be {CENTRE}"))
+    is_valid
+        .then_some((member, branch))
+        .ok_or_else(|| format!("branch: must have 1 to 32 of a-z, 0-9 and '-', and must not be {CENTRE}"))
 }
 
-async fn balances(tx: &Transaction, sql: &'static str, import: &str) -> Result<HashMap<(String, Currency), i64>, Failure> {
+async fn balances(
+    tx: &Transaction,
+    sql: &'static str,
+    import: &str,
+) -> Result<HashMap<(String, Currency), i64>, Failure> {
     let rows = tx.query(sql, &[&import]).await?;
-    rows.iter().map(|row| Ok(((row.try_get("gl")?, currency_of(row)?), row.try_get("balance_minor")?))).collect()
+    rows.iter()
+        .map(|row| Ok(((row.try_get("gl")?, currency_of(row)?), row.try_get("balance_minor")?)))
+        .collect()
 }
 
 /// Credits a general ledger key against the code `counter` of the same branch.
 fn change((import, counter): (&str, &str), gl: &str, amount: Money) -> Option<NewPosting> {
-    let opposite = Leg::general(format!("{}/{counter}", gl.rsplit_once('/')?.0), Money::new(-amount.minor, amount.currency));
+    let opposite = Leg::general(
+        format!("{}/{counter}", gl.rsplit_once('/')?.0),
+        Money::new(-amount.minor, amount.currency),
+    );
     posting(PostingKind::Migration, BANK, import, vec![Leg::general(gl.to_owned(), amount), opposite])
 }
 
-pub(super) async fn load(tx: &Transaction, records: &Records<'_>, result: &mut BatchResult) -> Result<(), Failure> {
+pub(super) async fn load(
+    tx: &Transaction,
+    records: &Records<'_>,
+    result: &mut BatchResult,
+) -> Result<(), Failure> {
     let (members, chart) = (members(tx).await?, accounting_rules()?.chart);
     let mut rows = accepted(records.indexed(), result, |record| {
         record.allow(&[&["member", "branch", "code", "currency", "balance"]])?;
         let (member, branch) = place(record, &members)?;
         let code = Code::parse(record.text("code")?).ok().filter(|code| chart.is_postable(*code));
-        let account = code.and_then(|code| chart.get(code)).ok_or("code: is not a posting account of the chart of accounts")?;
+        let account = code
+            .and_then(|code| chart.get(code))
+            .ok_or("code: is not a posting account of the chart of accounts")?;
         let amount = Money::new(record.minor("balance")?, record.currency()?);
         Ok((format!("{member}/{branch}/{}", account.code), amount, account.subledger.is_some()))
     });
@@ -81,13 +104,24 @@ pub(super) async fn load(tx: &Transaction, records: &Records<'_>, result: &mut B
     });
     post(tx, postings.collect()).await?;
     let (keys, currencies) = (column(&rows, |row| &row.0), column(&rows, |row| row.1.currency.code()));
-    tx.query(UPSERT, &[&records.import, &keys, &currencies, &column(&rows, |row| row.1.minor)]).await.map(drop)
+    tx.query(UPSERT, &[&records.import, &keys, &currencies, &column(&rows, |row| row.1.minor)])
+        .await
+        .map(drop)
 }
 
 /// Reverses the imported balances against the code `counter`.
 pub(super) async fn unload(tx: &Transaction, import: &str, counter: &str) -> Result<(), Failure> {
     let stored = balances(tx, BALANCES, import).await?;
-    post(tx, stored.iter().filter_map(|((gl, currency), minor)| change((import, counter), gl, Money::new(-minor, *currency))).collect()).await
+    post(
+        tx,
+        stored
+            .iter()
+            .filter_map(|((gl, currency), minor)| {
+                change((import, counter), gl, Money::new(-minor, *currency))
+            })
+            .collect(),
+    )
+    .await
 }
 
 /// Adds a page of entries to the totals, and returns them. Their cost thus depends on what changed since the last call.
@@ -114,6 +148,12 @@ pub(crate) async fn totals(tx: &Transaction, import: &str) -> Result<ImportTotal
             ("balance", decimal(minor, currency)),
         ]));
     }
-    let residuals = residuals.into_iter().map(|(currency, minor)| (format!("migration account in {currency}"), decimal(minor, currency)));
-    Ok(ImportTotals { is_complete: true, records: BTreeMap::from([("ledger".to_owned(), records)]), residuals: residuals.collect() })
+    let residuals = residuals
+        .into_iter()
+        .map(|(currency, minor)| (format!("migration account in {currency}"), decimal(minor, currency)));
+    Ok(ImportTotals {
+        is_complete: true,
+        records: BTreeMap::from([("ledger".to_owned(), records)]),
+        residuals: residuals.collect(),
+    })
 }

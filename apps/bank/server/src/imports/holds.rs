@@ -49,7 +49,9 @@ fn parse<'a>(import: &str, record: Record<'a>) -> Parsed<ImportedHold<'a>> {
         minor: Some(record.minor("amount")?).filter(|minor| *minor > 0).ok_or("amount: must be positive")?,
         currency: record.currency()?.code(),
         reference: record.text("reference")?,
-        last_day: Some(record.parse::<Date>("last_day", "a date")?).filter(|day| day.year() > 1800).ok_or("last_day: is too early")?,
+        last_day: Some(record.parse::<Date>("last_day", "a date")?)
+            .filter(|day| day.year() > 1800)
+            .ok_or("last_day: is too early")?,
         is_open: match record.text_or("state", "open")? {
             "open" => true,
             "ended" => false,
@@ -62,7 +64,11 @@ async fn stored(tx: &Transaction, ids: &[Uuid]) -> Result<HashMap<Uuid, Row>, Fa
     tx.query(STORED, &[&ids]).await?.into_iter().map(|row| Ok((row.try_get("hold")?, row))).collect()
 }
 
-pub(super) async fn load(tx: &Transaction, records: &Records<'_>, result: &mut BatchResult) -> Result<(), Failure> {
+pub(super) async fn load(
+    tx: &Transaction,
+    records: &Records<'_>,
+    result: &mut BatchResult,
+) -> Result<(), Failure> {
     let rows = accepted(records.indexed(), result, |record| parse(records.import, record));
     if records.dry_run {
         return Ok(());
@@ -76,7 +82,9 @@ pub(super) async fn load(tx: &Transaction, records: &Records<'_>, result: &mut B
         terms.insert(id, (row.try_get("amount_minor")?, row.try_get("last_day")?, row.try_get("is_open")?));
     }
     let rows = accepted(rows, result, |hold| match terms.get(&hold.id) {
-        Some(&(minor, last_day, is_open)) if (minor, last_day) != (hold.minor, hold.last_day) || hold.is_open && !is_open => {
+        Some(&(minor, last_day, is_open))
+            if (minor, last_day) != (hold.minor, hold.last_day) || hold.is_open && !is_open =>
+        {
             Err("reference: a hold can only end; give a changed one a new reference".to_owned())
         }
         None if currencies.get(&hold.account).is_none_or(|currency| currency != hold.currency) => {
@@ -84,15 +92,18 @@ pub(super) async fn load(tx: &Transaction, records: &Records<'_>, result: &mut B
         }
         _ => Ok(hold),
     });
-    let (ids, accounts, minors) = (column(&rows, |it| it.id), column(&rows, |it| &it.account), column(&rows, |it| it.minor));
-    let (currencies, texts, days) = (column(&rows, |it| it.currency), column(&rows, |it| it.reference), column(&rows, |it| it.last_day));
+    let (ids, accounts, minors) =
+        (column(&rows, |it| it.id), column(&rows, |it| &it.account), column(&rows, |it| it.minor));
+    let (currencies, texts, days) =
+        (column(&rows, |it| it.currency), column(&rows, |it| it.reference), column(&rows, |it| it.last_day));
     tx.query(INSERT, &[&ids, &accounts, &minors, &currencies, &texts, &days]).await?;
     let ended: Vec<Uuid> = rows.iter().filter(|(_, hold)| !hold.is_open).map(|(_, hold)| hold.id).collect();
     tx.query(RELEASE, &[&ended]).await.map(drop)
 }
 
 pub(super) async fn lookup(tx: &Transaction, records: &Records<'_>) -> Result<Vec<Option<Fields>>, Failure> {
-    let ids: Vec<Uuid> = records.indexed().map(|(_, record)| id(records.import, record).unwrap_or_default()).collect();
+    let ids: Vec<Uuid> =
+        records.indexed().map(|(_, record)| id(records.import, record).unwrap_or_default()).collect();
     let stored = stored(tx, &ids).await?;
     let describe = |row: &Row| {
         Ok(fields([

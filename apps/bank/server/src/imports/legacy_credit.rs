@@ -27,8 +27,14 @@ impl TransactionBody for LegacyCredit<'_> {
         let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[to], 2).await?;
         read_conditions(tx, &mut accounts, &mut writer, 0).await?;
         let account = accounts.get(to).map_err(Failure::Rejected)?;
-        let credit = account.require_currency(amount.currency).and_then(|()| account.credit(amount.minor)).map_err(Failure::Rejected)?;
-        let legs = vec![Leg::general(LEGACY_SETTLEMENT.to_owned(), Money::new(-amount.minor, amount.currency)), credit];
+        let credit = account
+            .require_currency(amount.currency)
+            .and_then(|()| account.credit(amount.minor))
+            .map_err(Failure::Rejected)?;
+        let legs = vec![
+            Leg::general(LEGACY_SETTLEMENT.to_owned(), Money::new(-amount.minor, amount.currency)),
+            credit,
+        ];
         let draft = NewPosting::new(Uuid::now_v7(), PostingKind::LegacyCredit, &to.to_string(), amount, text);
         let receipt = Receipt::of(&draft);
         writer.post(tx, vec![NewPosting { key: Some(key.to_owned()), legs, ..draft }]).await?;

@@ -16,7 +16,8 @@ const STATE: &str = "SELECT state FROM imports WHERE import_id = $1";
 const LOCK: &str = "SELECT state FROM imports WHERE import_id = $1 FOR NO KEY UPDATE";
 const UPSERT: &str = "
     INSERT INTO imports (import_id, state) VALUES ($1, $2) ON CONFLICT (import_id) DO UPDATE SET state = excluded.state";
-const ADVANCE: &str = "UPDATE imports SET extract_position = $2 WHERE import_id = $1 AND extract_position <= $2 RETURNING 1";
+const ADVANCE: &str =
+    "UPDATE imports SET extract_position = $2 WHERE import_id = $1 AND extract_position <= $2 RETURNING 1";
 const IS_BUSY: &str = "
     SELECT FROM business_day WHERE closing IS NOT NULL AND $1 UNION ALL SELECT FROM splits WHERE NOT is_cleaned_up";
 const COUNTS: &str = "
@@ -49,7 +50,12 @@ pub(crate) async fn lock(tx: &Transaction, import: &str) -> Result<ImportState, 
 }
 
 /// Locks the import and lets the transaction post to its accounts, if it is in one of the given states.
-pub(crate) async fn enter(tx: &Transaction, import: &str, states: [ImportState; 2], action: &str) -> Result<ImportState, Failure> {
+pub(crate) async fn enter(
+    tx: &Transaction,
+    import: &str,
+    states: [ImportState; 2],
+    action: &str,
+) -> Result<ImportState, Failure> {
     tx.query(ENTER, &[]).await?;
     let state = lock(tx, import).await?;
     if states.contains(&state) { Ok(state) } else { Err(conflict(import, state, action)) }
@@ -58,21 +64,31 @@ pub(crate) async fn enter(tx: &Transaction, import: &str, states: [ImportState; 
 /// Admits a batch, unless it comes from a loader that a newer one has overtaken.
 pub(crate) async fn admit(tx: &Transaction, import: &str, batch: &RecordBatch) -> Result<(), Failure> {
     enter(tx, import, [ImportState::Loading, ImportState::Held], "take records").await?;
-    let advanced = tx.query_opt(ADVANCE, &[&import, &i64::try_from(batch.position).unwrap_or(i64::MAX)]).await?;
-    advanced.map(drop).ok_or_else(|| Failure::rejected(Code::Rejected, format!("the import {import} already has a newer extract")))
+    let advanced =
+        tx.query_opt(ADVANCE, &[&import, &i64::try_from(batch.position).unwrap_or(i64::MAX)]).await?;
+    advanced.map(drop).ok_or_else(|| {
+        Failure::rejected(Code::Rejected, format!("the import {import} already has a newer extract"))
+    })
 }
 
 /// Changes the state. When it commits, no transaction that the new state forbids is still running.
 pub(crate) async fn change(tx: &Transaction, import: &str, next: ImportState) -> Result<(), Failure> {
     tx.query(BARRIER, &[]).await?;
     match read(tx, LOCK, import).await? {
-        Some(state) if !state.permits(next) => return Err(conflict(import, state, &format!("become {next}"))),
-        None if !matches!(next, ImportState::Loading | ImportState::Discarded) => return Err(not_found(import)),
+        Some(state) if !state.permits(next) => {
+            return Err(conflict(import, state, &format!("become {next}")));
+        }
+        None if !matches!(next, ImportState::Loading | ImportState::Discarded) => {
+            return Err(not_found(import));
+        }
         _ => {}
     }
     let is_start = matches!(next, ImportState::Loading | ImportState::Draining);
     if is_start && !tx.query(IS_BUSY, &[&(next == ImportState::Draining)]).await?.is_empty() {
-        return Err(Failure::rejected(Code::Rejected, "end-of-day processing or the cleanup of a split is running; retry afterwards"));
+        return Err(Failure::rejected(
+            Code::Rejected,
+            "end-of-day processing or the cleanup of a split is running; retry afterwards",
+        ));
     }
     tx.query(UPSERT, &[&import, &next.to_string()]).await.map(drop)
 }

@@ -88,11 +88,14 @@ impl StoredAccount {
             let optional = |name| row.try_get::<_, Option<i64>>(name);
             let position = Position {
                 balance: row.try_get("balance_minor")?,
-                accrued: optional("accrued_minor")?.or(optional("imported_interest_minor")?).unwrap_or_default(),
+                accrued: optional("accrued_minor")?
+                    .or(optional("imported_interest_minor")?)
+                    .unwrap_or_default(),
                 adjustment: 0,
                 allowance: optional("allowance_minor")?.unwrap_or_default(),
             };
-            let (member, branch, product) = (row.try_get("member")?, row.try_get("branch")?, row.try_get("product")?);
+            let (member, branch, product) =
+                (row.try_get("member")?, row.try_get("branch")?, row.try_get("product")?);
             let booking = Booking { member, branch, product, currency: currency_of(&row)? };
             if is_open && row.try_get("is_managed")? {
                 managed.push(row.try_get("account")?);
@@ -112,7 +115,11 @@ impl StoredAccount {
 
     fn add_contract(&mut self, row: &Row) -> Result<(), Failure> {
         let malformed = |error| internal_error(&error);
-        let contract = row.try_get::<_, Option<Value>>("contract")?.map(serde_json::from_value).transpose().map_err(malformed)?;
+        let contract = row
+            .try_get::<_, Option<Value>>("contract")?
+            .map(serde_json::from_value)
+            .transpose()
+            .map_err(malformed)?;
         if let Some(Holding::FixedTerm { deposit, renews }) = contract {
             let on = |name| accrued(&deposit, self.row.try_get::<_, Date>(name)?).map_err(Failure::internal);
             let adjustment = on("opened_on")? - self.position.accrued;
@@ -123,7 +130,9 @@ impl StoredAccount {
             self.position.allowance = row.try_get("booked_provision_minor")?;
             self.terms = describe_loan(&serde_json::from_value(agreement).map_err(malformed)?, row)?;
         }
-        self.terms.extend(row.try_get::<_, Option<String>>("linked")?.map(|linked| ("linked_account".to_owned(), linked)));
+        self.terms.extend(
+            row.try_get::<_, Option<String>>("linked")?.map(|linked| ("linked_account".to_owned(), linked)),
+        );
         Ok(())
     }
 
@@ -133,9 +142,16 @@ impl StoredAccount {
         for name in ["customer", "member", "branch", "product", "currency", "state"] {
             record.insert(name.to_owned(), row.try_get(name)?);
         }
-        record.insert("number".to_owned(), row.try_get::<_, Option<String>>("legacy_number")?.unwrap_or_default());
+        record.insert(
+            "number".to_owned(),
+            row.try_get::<_, Option<String>>("legacy_number")?.unwrap_or_default(),
+        );
         let limit = -row.try_get::<_, i64>("limit_minor")?;
-        for (name, minor) in [("balance", self.position.balance), ("accrued_interest", self.position.accrued), ("overdraft_limit", limit)] {
+        for (name, minor) in [
+            ("balance", self.position.balance),
+            ("accrued_interest", self.position.accrued),
+            ("overdraft_limit", limit),
+        ] {
             record.insert(name.to_owned(), decimal(minor, self.booking.currency));
         }
         Ok(record)
@@ -143,15 +159,22 @@ impl StoredAccount {
 }
 
 /// A posting of the legs that are not zero, if there are any.
-pub(super) fn posting(kind: PostingKind, account: &str, text: &str, mut legs: Vec<Leg>) -> Option<NewPosting> {
+pub(super) fn posting(
+    kind: PostingKind,
+    account: &str,
+    text: &str,
+    mut legs: Vec<Leg>,
+) -> Option<NewPosting> {
     legs.retain(|leg| leg.amount.minor != 0);
-    let amount = Money::new(legs.iter().map(|leg| leg.amount.minor.max(0)).sum(), legs.first()?.amount.currency);
+    let amount =
+        Money::new(legs.iter().map(|leg| leg.amount.minor.max(0)).sum(), legs.first()?.amount.currency);
     Some(NewPosting { legs, ..NewPosting::new(Uuid::now_v7(), kind, account, amount, text) })
 }
 
 /// Writes postings on accounts that the transaction has exclusively.
 pub(super) async fn post(tx: &Transaction, postings: Vec<NewPosting>) -> Result<(), Failure> {
-    let entries = i64::try_from(postings.iter().map(|posting| posting.legs.len()).sum::<usize>()).unwrap_or(i64::MAX);
+    let entries =
+        i64::try_from(postings.iter().map(|posting| posting.legs.len()).sum::<usize>()).unwrap_or(i64::MAX);
     if entries == 0 {
         return Ok(());
     }
@@ -162,7 +185,8 @@ impl Booking {
     /// The general ledger keys that an event debits and credits.
     fn keys(&self, event: Event) -> Result<[String; 2], Failure> {
         let (entity, class) = (booking_entity(&self.member, &self.branch)?, product_class(&self.product));
-        let entries = accounting_rules()?.mapping.entries(event, &entity, &class, None, Money::new(1, self.currency));
+        let entries =
+            accounting_rules()?.mapping.entries(event, &entity, &class, None, Money::new(1, self.currency));
         Ok(entries.map_err(|error| internal_error(&error))?.each_ref().map(entry_gl_key))
     }
 
@@ -191,11 +215,20 @@ impl Booking {
                 return Ok(None);
             }
             let [debit, credit] = self.keys(event)?;
-            Ok(posting(kind, BANK, import, vec![Leg::general(debit, money(-minor)), Leg::general(credit, money(minor))]))
+            Ok(posting(
+                kind,
+                BANK,
+                import,
+                vec![Leg::general(debit, money(-minor)), Leg::general(credit, money(minor))],
+            ))
         };
         let postings = [
             posting(PostingKind::Migration, account, import, legs),
-            expense(PostingKind::DepositAccrual, Event::DepositInterestAccrued, new.adjustment - old.adjustment)?,
+            expense(
+                PostingKind::DepositAccrual,
+                Event::DepositInterestAccrued,
+                new.adjustment - old.adjustment,
+            )?,
             expense(PostingKind::Provision, Event::LoanImpaired, new.allowance - old.allowance)?,
         ];
         Ok(postings.into_iter().flatten())

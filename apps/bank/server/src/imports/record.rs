@@ -3,8 +3,7 @@
 use std::str::FromStr;
 
 use dujiang_api::import::{BatchResult, Fields};
-use dujiang_bank_domain::account_number::SERIAL_LIMIT;
-use dujiang_bank_domain::{AccountNumber, Currency, Money};
+use dujiang_bank_domain::{AccountNumber, Currency, Money, SERIAL_LIMIT};
 use dujiang_routing::slot_of;
 use sha2::{Digest as _, Sha256};
 
@@ -20,11 +19,17 @@ pub(crate) struct Record<'a>(pub(crate) &'a Fields);
 impl<'a> Record<'a> {
     pub(super) fn allow(self, names: &[&[&str]]) -> Parsed<()> {
         let unknown = self.0.keys().find(|name| !names.iter().any(|names| names.contains(&name.as_str())));
-        unknown.map_or(Ok(()), |name| Err(format!("{name}: unknown field; expected {}", names.concat().join(", "))))
+        unknown.map_or(Ok(()), |name| {
+            Err(format!("{name}: unknown field; expected {}", names.concat().join(", ")))
+        })
     }
 
     pub(super) fn text(self, name: &str) -> Parsed<&'a str> {
-        let value = self.0.get(name).filter(|value| !value.is_empty()).ok_or_else(|| format!("{name}: is required"))?;
+        let value = self
+            .0
+            .get(name)
+            .filter(|value| !value.is_empty())
+            .ok_or_else(|| format!("{name}: is required"))?;
         input::line(name, value, 200).map_err(|problem| problem.detail)
     }
 
@@ -43,13 +48,19 @@ impl<'a> Record<'a> {
     /// An amount in minor units; zero if the mapping omits the field.
     pub(super) fn minor(self, name: &str) -> Parsed<i64> {
         let money = Money::parse(self.text_or(name, "0")?, self.currency()?).ok();
-        let minor = money.map(|money| money.minor).filter(|minor| (-AMOUNT_MINOR_MAX..=AMOUNT_MINOR_MAX).contains(minor));
-        minor.ok_or_else(|| format!("{name}: must be a decimal within the currency's precision and 10^15 minor units"))
+        let minor = money
+            .map(|money| money.minor)
+            .filter(|minor| (-AMOUNT_MINOR_MAX..=AMOUNT_MINOR_MAX).contains(minor));
+        minor.ok_or_else(|| {
+            format!("{name}: must be a decimal within the currency's precision and 10^15 minor units")
+        })
     }
 
     pub(super) fn customer(self) -> Parsed<&'a str> {
         let customer = self.text("customer")?;
-        input::customer_number(customer).map(|()| customer).map_err(|problem| format!("customer: {}", problem.detail))
+        input::customer_number(customer)
+            .map(|()| customer)
+            .map_err(|problem| format!("customer: {}", problem.detail))
     }
 
     pub(super) fn number(self, name: &str) -> Parsed<&'a str> {
@@ -61,9 +72,10 @@ impl<'a> Record<'a> {
     /// Every unit can derive it without a lookup. It differs between imports, because a closed account is never reopened.
     pub(super) fn account(self, import: &str, name: &str) -> Parsed<AccountNumber> {
         let customer = self.customer()?;
-        let [a, b, c, d, e, f, g, h, ..] = digest(&[import, customer, self.number(name)?]);
-        let serial = SERIAL_LIMIT / 2 + u64::from_be_bytes([a, b, c, d, e, f, g, h]) % (SERIAL_LIMIT / 2);
-        AccountNumber::new(slot_of(customer.as_bytes()), serial).ok_or_else(|| format!("{name}: is out of range"))
+        let hash = u128::from_be_bytes(digest(&[import, customer, self.number(name)?]));
+        let serial = SERIAL_LIMIT / 2 + u64::try_from(hash >> 64).unwrap_or_default() % (SERIAL_LIMIT / 2);
+        AccountNumber::new(slot_of(customer.as_bytes()), serial)
+            .ok_or_else(|| format!("{name}: is out of range"))
     }
 }
 
@@ -79,7 +91,9 @@ pub(super) fn accepted<R, T>(
     result: &mut BatchResult,
     mut parse: impl FnMut(R) -> Parsed<T>,
 ) -> Vec<(usize, T)> {
-    let each = |(index, record)| parse(record).map(|value| (index, value)).map_err(|reason| result.rejected.insert(index, reason)).ok();
+    let each = |(index, record)| {
+        parse(record).map(|value| (index, value)).map_err(|reason| result.rejected.insert(index, reason)).ok()
+    };
     records.into_iter().filter_map(each).collect()
 }
 
@@ -114,6 +128,9 @@ impl<'a> Records<'a> {
 
     /// A key of each record; empty, and thus without a match, if the record is invalid.
     pub(super) fn keys<T: ToString>(&self, key: impl Fn(Record<'a>) -> Parsed<T>) -> Vec<String> {
-        self.all.iter().map(|record| key(Record(record)).map(|key| key.to_string()).unwrap_or_default()).collect()
+        self.all
+            .iter()
+            .map(|record| key(Record(record)).map(|key| key.to_string()).unwrap_or_default())
+            .collect()
     }
 }

@@ -13,14 +13,23 @@ fn names(names: &[&str]) -> Vec<String> {
 }
 
 fn new(name: &str, key: &[&str], route_by: &str) -> RecordType {
-    RecordType { name: name.to_owned(), key: names(key), route_by: route_by.to_owned(), ..RecordType::default() }
+    RecordType {
+        name: name.to_owned(),
+        key: names(key),
+        route_by: route_by.to_owned(),
+        ..RecordType::default()
+    }
 }
 
 /// Describes all types.
 pub(crate) fn describe() -> Vec<RecordType> {
     let refers = |kind: &str, key: &[&str]| BTreeMap::from([(kind.to_owned(), names(key))]);
-    let own_number = fields([("number", "number"), ("account", "number"), ("customer", "customer")].map(|(to, from)| (to, from.to_owned())));
-    let groupings: [&[&str]; 4] = [&["currency"], &["member", "currency"], &["member", "branch", "currency"], &["product", "currency"]];
+    let own_number = fields(
+        [("number", "number"), ("account", "number"), ("customer", "customer")]
+            .map(|(to, from)| (to, from.to_owned())),
+    );
+    let groupings: [&[&str]; 4] =
+        [&["currency"], &["member", "currency"], &["member", "branch", "currency"], &["product", "currency"]];
     let account = |name: &str, references| RecordType {
         amounts: names(&["balance", "accrued_interest"]),
         numbers: names(&["overdraft_limit", "rate", "months", "instalments"]),
@@ -40,7 +49,10 @@ pub(crate) fn describe() -> Vec<RecordType> {
             references: refers("account", &["customer", "account"]),
             ..new("hold", &["account", "reference"], "customer")
         },
-        RecordType { references: refers("account", &["customer", "account"]), ..new("number", &["number"], "number") },
+        RecordType {
+            references: refers("account", &["customer", "account"]),
+            ..new("number", &["number"], "number")
+        },
         RecordType { role: RecordRole::Transient, ..new("request", &["number", "key"], "number") },
         RecordType {
             role: RecordRole::Total,

@@ -68,8 +68,13 @@ impl TransactionBody for CutOff {
         // Only now does the transaction hold the lock that excludes a new import.
         if let Some(row) = tx.query_opt(OPEN_IMPORT, &[]).await? {
             let import: &str = row.try_get(0)?;
-            let detail = format!("the import {import} is in progress; wait for its wave, or run `dujiang mainframe discard {import}`");
-            return Err(Failure::Rejected(Problem { retry_after: Some(IMPORT_RETRY_S), ..Problem::new(BankCode::DayRejected, detail) }));
+            let detail = format!(
+                "the import {import} is in progress; wait for its wave, or run `dujiang mainframe discard {import}`"
+            );
+            return Err(Failure::Rejected(Problem {
+                retry_after: Some(IMPORT_RETRY_S),
+                ..Problem::new(BankCode::DayRejected, detail)
+            }));
         }
         Ok(Taken { day, open: record.open() })
     }

@@ -121,7 +121,11 @@ impl Principal {
             Scope::Holds => (channel, "channels"),
             Scope::Approve => (self.kind == PrincipalType::Officer, "officers"),
             Scope::BusinessDay | Scope::Catalog => (centre, "officers and channels of member 0000"),
-            Scope::Events | Scope::Publish | Scope::ImportsRead | Scope::ImportsWrite | Scope::LegacyCredits => (centre && channel, "channels of member 0000"),
+            Scope::Events
+            | Scope::Publish
+            | Scope::ImportsRead
+            | Scope::ImportsWrite
+            | Scope::LegacyCredits => (centre && channel, "channels of member 0000"),
         };
         let name = scope.name();
         if !eligible {

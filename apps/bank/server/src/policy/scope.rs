@@ -169,10 +169,14 @@ impl Scope {
                 "accounts/{account}/orders/{order}/approval" | "accounts/{account}/orders/{order}/rejection",
             ) => Self::Approve,
             ("GET", "imports/{key}" | "imports/{key}/{import}" | "imports/{key}/{import}/counts")
-            | ("POST", "imports/{key}/{import}/lookup" | "imports/{key}/{import}/totals") => Self::ImportsRead,
+            | ("POST", "imports/{key}/{import}/lookup" | "imports/{key}/{import}/totals") => {
+                Self::ImportsRead
+            }
             ("PUT", "imports/{key}/{import}")
             | ("GET", "imports/{key}/{import}/export")
-            | ("POST", "imports/{key}/{import}/records" | "imports/{key}/{import}/unload") => Self::ImportsWrite,
+            | ("POST", "imports/{key}/{import}/records" | "imports/{key}/{import}/unload") => {
+                Self::ImportsWrite
+            }
             ("POST", "accounts/{account}/legacy-credits") => Self::LegacyCredits,
             _ => return None,
         })

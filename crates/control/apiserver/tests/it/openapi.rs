@@ -29,7 +29,10 @@ async fn serves_every_documented_route() {
                 // No telemetry collector runs in this test.
                 let expected = [Code::RequestInvalid, Code::NotFound, Code::MetricsUnavailable];
                 let is_unsigned = path.ends_with("/webhook") && problem.code == Code::Forbidden;
-                assert!(is_unsigned || expected.contains(&problem.platform_code().unwrap()), "{name} {path}: {problem}");
+                assert!(
+                    is_unsigned || expected.contains(&problem.platform_code().unwrap()),
+                    "{name} {path}: {problem}"
+                );
             } else {
                 assert!(
                     item[method]["responses"].get(status.to_string()).is_some(),

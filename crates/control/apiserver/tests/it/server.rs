@@ -218,7 +218,9 @@ impl TestServer {
     pub(crate) async fn wait_for_leadership(&self) {
         let started = Instant::now();
         // A first leader also stores the built-in standards, which would otherwise race with a test's own writes.
-        while !self.is_leader().await || self.app().store().list("standards/").await.unwrap().entries.is_empty() {
+        while !self.is_leader().await
+            || self.app().store().list("standards/").await.unwrap().entries.is_empty()
+        {
             assert!(started.elapsed() < DEADLINE, "the server was not elected");
             tokio::time::sleep(Duration::from_millis(20)).await;
         }

@@ -82,7 +82,9 @@ async fn tenant_sees_nothing_of_another() {
         events += &String::from_utf8_lossy(&watch.chunk().await.unwrap().unwrap());
     }
     assert!(
-        events.contains("emei-web-prod") && !events.contains("emeishan") && !events.contains("\"kind\":\"Unit\""),
+        events.contains("emei-web-prod")
+            && !events.contains("emeishan")
+            && !events.contains("\"kind\":\"Unit\""),
         "{events}"
     );
 

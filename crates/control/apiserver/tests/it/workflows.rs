@@ -189,7 +189,8 @@ async fn every_step_survives_failure_and_repetition() {
     assert!(
         workflows.len() >= 12 && workflows.iter().all(|workflow| workflow.schema["properties"].is_object())
     );
-    let excluded = [&ENGINE_WORKFLOWS[..], &DATABASE_WORKFLOWS, &DELIVERY_WORKFLOWS, &WAVE_WORKFLOWS].concat();
+    let excluded =
+        [&ENGINE_WORKFLOWS[..], &DATABASE_WORKFLOWS, &DELIVERY_WORKFLOWS, &WAVE_WORKFLOWS].concat();
     for WorkflowInfo { kind, .. } in workflows.into_iter().filter(|it| !excluded.contains(&&*it.kind)) {
         let (_, steps) = ServerDriver::new(server.app(), &kind).unwrap();
         let verify = async |case: Case, operation: Operation| {

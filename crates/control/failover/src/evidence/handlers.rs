@@ -55,8 +55,13 @@ async fn create_evidence(
     Operator(requested_by): Operator,
     body::Json(report): body::Json<Report>,
 ) -> ApiResult<(StatusCode, Json<Envelope>)> {
-    if !matches!((report.kind, report.id.split('-').next()), (Kind::Drill, Some("drill")) | (Kind::Reconciliation, Some("reconciliation"))) {
-        return Err(ApiError::invalid("only drill reports and reconciliations can be submitted; the server writes all others"));
+    if !matches!(
+        (report.kind, report.id.split('-').next()),
+        (Kind::Drill, Some("drill")) | (Kind::Reconciliation, Some("reconciliation"))
+    ) {
+        return Err(ApiError::invalid(
+            "only drill reports and reconciliations can be submitted; the server writes all others",
+        ));
     }
     OperationId::new(&report.id).map_err(|error| ApiError::invalid(format!("id: {error}")))?;
     if report.format != FORMAT {

@@ -6,8 +6,8 @@ use crate::app_report::ReportsSpec;
 use crate::auth::AuthSpec;
 use crate::dns::DnsSpec;
 use crate::hooks::HooksSpec;
-use crate::import::ALIASES_PATH;
 use crate::host::HostSpec;
+use crate::import::ALIASES_PATH;
 use crate::instances::{
     ApplicationStatus, DataCenterInstances, INSTANCES_MAX, InstanceRevision, InstanceSet,
 };
@@ -292,7 +292,9 @@ fn validate_routes(routes: &[RouteRule], errors: &mut FieldErrors) {
         }
         if *aliases {
             let is_numeric = matches!(key, KeySource::Segment { form: KeyForm::Numeric { .. } });
-            let is_lookup = |rule: &RouteRule| rule.prefix == ALIASES_PATH && rule.key == KeySource::Segment { form: KeyForm::Hash };
+            let is_lookup = |rule: &RouteRule| {
+                rule.prefix == ALIASES_PATH && rule.key == KeySource::Segment { form: KeyForm::Hash }
+            };
             errors.require(
                 is_numeric && routes.iter().any(is_lookup),
                 &field("aliases"),

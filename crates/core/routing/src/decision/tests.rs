@@ -55,7 +55,8 @@ fn table() -> RoutingTable {
         data_centers: [].into(),
         dns: None,
         revoked: [].into(),
-        backends: vec![BackendRoute { legacy_of: None,
+        backends: vec![BackendRoute {
+            legacy_of: None,
             address: "10.9.0.7:80".parse().unwrap(),
             prefixes: ["/legacy/", "/v1/orders/7"].map(str::to_owned).into(),
         }],

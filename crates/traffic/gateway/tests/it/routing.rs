@@ -311,9 +311,11 @@ async fn forwards_to_external_system_and_never_resends_writes() {
 
     let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let mut table = table(1, &[]);
-    table
-        .backends
-        .push(BackendRoute { address: listener.local_addr().unwrap(), prefixes: vec!["/legacy/".into()], legacy_of: None });
+    table.backends.push(BackendRoute {
+        address: listener.local_addr().unwrap(),
+        prefixes: vec!["/legacy/".into()],
+        legacy_of: None,
+    });
     // Responds to the first request, and closes the pooled connection upon the second.
     let system = tokio::spawn(async move {
         let (mut stream, mut buffer) = (listener.accept().await.unwrap().0, [0; 4096]);

@@ -99,6 +99,23 @@ async fn rollouts_and_standards_avoid_known_pitfalls() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn imports_are_fenced_resumable_and_reconciled() {
+    run_suite(&cluster().await, "Imports", None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "engines: needs DUJIANG_CARDDEMO"]
+async fn carddemo_reconciles_and_replays() {
+    run_suite(&cluster().await, "CardDemo", None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
+async fn waves_lose_no_payment_under_faults() {
+    run_suite(&cluster().await, "Waves", None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "engines: needs root and Kubernetes"]
 async fn bank_runs_as_pods() {
     // `up` fails unless its smoke test completes a payment.

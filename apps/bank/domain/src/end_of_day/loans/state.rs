@@ -299,7 +299,12 @@ impl LoanState {
         let overdue = overdue.fold(0, i64::saturating_add);
         let billed = self.instalments_open()?;
         let drawn = self.credit.as_mut().ok_or(ProcessingError::ProductMismatch)?;
-        let resolved = terms.interest.resolve_rates(posted, Opening { on: day, months: None, carried_minor: 0 }, day, day)?;
+        let resolved = terms.interest.resolve_rates(
+            posted,
+            Opening { on: day, months: None, carried_minor: 0 },
+            day,
+            day,
+        )?;
         let currency = drawn.accrual.currency();
         let next = tomorrow(day)?;
         drawn.accrual.advance(next, Money::new(drawn.minor - overdue, currency), &resolved)?;
@@ -456,7 +461,12 @@ impl LoanState {
         };
         // Billed interest is fully accrued.
         let billed = self.dues.iter().try_fold(0, |all, due| sum(all, due.instalment.interest_minor))?;
-        let resolved = terms.interest.resolve_rates(posted, Opening { on: day, months: None, carried_minor: 0 }, day, day)?;
+        let resolved = terms.interest.resolve_rates(
+            posted,
+            Opening { on: day, months: None, carried_minor: 0 },
+            day,
+            day,
+        )?;
         sum(billed, drawn.accrual.value(day, &resolved)?.rounded()?.max(0))
     }
 

@@ -204,8 +204,12 @@ fn applies_term_tiers_at_opening_rate() {
     };
     let earned = |months| {
         let (opened, until) = (date(2024, 7, 1), date(2024, 8, 6));
-        let resolved =
-            terms.resolve_rates(&posted, Opening { on: opened, months: Some(months), carried_minor: 0 }, opened, until)?;
+        let resolved = terms.resolve_rates(
+            &posted,
+            Opening { on: opened, months: Some(months), carried_minor: 0 },
+            opened,
+            until,
+        )?;
         let mut accrual = Accrual::start(opened, Currency::CNY);
         accrual.advance(until, Money::new(10_000_000, Currency::CNY), &resolved)?;
         accrual.value(until, &resolved)?.rounded()

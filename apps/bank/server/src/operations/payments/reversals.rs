@@ -51,7 +51,10 @@ impl TransactionBody for ReversePosting<'_> {
         let payer = parse_account_number(row.try_get("account")?)?;
         let payee: Option<&str> = row.try_get("to_account")?;
         if payee.is_some_and(|payee| crate::common::input::legacy_number(payee).is_ok()) {
-            return Err(Failure::rejected(BankCode::NotReversible, "a transfer to a legacy number cannot be recalled"));
+            return Err(Failure::rejected(
+                BankCode::NotReversible,
+                "a transfer to a legacy number cannot be recalled",
+            ));
         }
         let payee = payee.map(parse_account_number).transpose()?;
         let numbers: Vec<AccountNumber> = std::iter::once(payer).chain(payee).collect();

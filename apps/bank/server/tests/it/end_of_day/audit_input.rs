@@ -77,7 +77,11 @@ async fn contract_terms(admin: &Client) -> BTreeMap<String, Product> {
         let product = match (lent, held) {
             (Some(principal_minor), _) => Product::Loan(loan(principal_minor)),
             (None, Some(held)) => Product::Time(time_deposit(&held)),
-            (None, None) => Product::Deposit(Deposit { carried_minor: 0, accrued: "223101".into(), terms: terms(row.get(1)) }),
+            (None, None) => Product::Deposit(Deposit {
+                carried_minor: 0,
+                accrued: "223101".into(),
+                terms: terms(row.get(1)),
+            }),
         };
         contracts.insert(row.get(0), product);
     }

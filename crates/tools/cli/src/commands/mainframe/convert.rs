@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use dujiang_devcluster::Failure;
 use dujiang_mainframe::{
-    CodePage, Codec, DecodeObserver, Framing, Layout, OutputFormat, Reject,
-    StreamError, Totals, decode, encode,
+    CodePage, Codec, DecodeObserver, Framing, Layout, OutputFormat, Reject, StreamError, Totals, decode,
+    encode,
 };
 use serde_json::json;
 

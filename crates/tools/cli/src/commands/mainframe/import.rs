@@ -10,7 +10,9 @@ use dujiang_client::Client;
 use dujiang_devcluster::Failure;
 use dujiang_drill::environment::{Environment, Secret};
 use dujiang_iaas::kinds::ExternalSystemSpec;
-use dujiang_migration::{Endpoints, Error, Extract, Mapping, ReplayReport, Scope, Target, load, reconcile, replay};
+use dujiang_migration::{
+    Endpoints, Error, Extract, Mapping, ReplayReport, Scope, Target, load, reconcile, replay,
+};
 use dujiang_waves::WaveSpec;
 use jiff::Timestamp;
 use serde_json::json;
@@ -26,7 +28,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(45);
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
     /// Load an extract or a delta into an import; repeat it to resume. Exits with 1 if a record is rejected
-    #[command(after_help = "Example:\n  dujiang mainframe load trial --application bank --mapping mapping.yaml extract/ --dry-run")]
+    #[command(
+        after_help = "Example:\n  dujiang mainframe load trial --application bank --mapping mapping.yaml extract/ --dry-run"
+    )]
     Load {
         #[command(flatten)]
         job: Job,
@@ -35,10 +39,14 @@ pub(super) enum Command {
         dry_run: bool,
     },
     /// Compare an extract with an import, and write a signed report and a CSV of breaks; exits with 1 on an unexplained break
-    #[command(after_help = "Example:\n  dujiang mainframe reconcile trial --application bank --mapping mapping.yaml extract/")]
+    #[command(
+        after_help = "Example:\n  dujiang mainframe reconcile trial --application bank --mapping mapping.yaml extract/"
+    )]
     Reconcile(Job),
     /// Replay a day's transactions on a rehearsal platform, and compare outcomes and closing records; exits with 1 on a difference
-    #[command(after_help = "Example:\n  dujiang mainframe parallel-run trial --application bank --mapping mapping.yaml 2026-06-10/")]
+    #[command(
+        after_help = "Example:\n  dujiang mainframe parallel-run trial --application bank --mapping mapping.yaml 2026-06-10/"
+    )]
     ParallelRun(Job),
     /// Abandon an import that is not live: empty and close its accounts
     #[command(after_help = "Example:\n  dujiang mainframe discard trial --application bank")]
@@ -92,26 +100,48 @@ fn failed(Error(message): Error) -> Failure {
 
 impl Import {
     async fn connect(&self, client: &Client, data: &Path) -> Result<Target, Failure> {
-        let (name, application) = (&self.application, client.resources::<ApplicationSpec>().get(&self.application).await?);
+        let (name, application) =
+            (&self.application, client.resources::<ApplicationSpec>().get(&self.application).await?);
         let access = application.spec.hooks.and_then(|hooks| hooks.import);
-        let access = access.ok_or_else(|| Failure::failed(format!("{name} has no import API")).hint("declare spec.hooks.import"))?;
+        let access = access.ok_or_else(|| {
+            Failure::failed(format!("{name} has no import API")).hint("declare spec.hooks.import")
+        })?;
         let token = if let Some(file) = &self.token_file {
             dujiang_pki::read_token_file(file).map_err(Failure::file("read", file))?
         } else {
-            let issued = client.post::<AppToken>(&format!("/v1/applications/{name}/tokens"), &access.token.request("dujiang-migration")).await;
+            let issued = client
+                .post::<AppToken>(
+                    &format!("/v1/applications/{name}/tokens"),
+                    &access.token.request("dujiang-migration"),
+                )
+                .await;
             issued.map_err(|error| Failure::from(error).hint("pass --token-file"))?.access_token
         };
         let mut environment = Environment::fetch(client, data, Some(name)).await?;
         environment.credentials.token = Some(Secret(token.clone()));
-        let http = environment.credentials.http_client()?.timeout(REQUEST_TIMEOUT).build().map_err(|e| Failure::because("cannot create an HTTP client", &e))?;
-        let gateways = Endpoints::new(http, environment.gateways.iter().map(|it| it.url.clone()).collect(), Some(token));
-        Target::new(gateways, environment.units.values().map(|unit| unit.slots.clone()).collect(), &self.name).map_err(failed)
+        let http = environment
+            .credentials
+            .http_client()?
+            .timeout(REQUEST_TIMEOUT)
+            .build()
+            .map_err(|e| Failure::because("cannot create an HTTP client", &e))?;
+        let gateways =
+            Endpoints::new(http, environment.gateways.iter().map(|it| it.url.clone()).collect(), Some(token));
+        Target::new(gateways, environment.units.values().map(|unit| unit.slots.clone()).collect(), &self.name)
+            .map_err(failed)
     }
 
     /// Keeps these commands from changing the import of a wave, whose workflow alone decides about it.
     async fn require_own(&self, client: &Client) -> Result<(), Failure> {
-        match client.resources::<WaveSpec>().list(None).await?.iter().find(|wave| wave.status.import == self.name) {
-            Some(wave) => Err(Failure::failed(format!("{} belongs to the wave {}", self.name, wave.name())).hint("cancel its operation, or fall back")),
+        match client
+            .resources::<WaveSpec>()
+            .list(None)
+            .await?
+            .iter()
+            .find(|wave| wave.status.import == self.name)
+        {
+            Some(wave) => Err(Failure::failed(format!("{} belongs to the wave {}", self.name, wave.name()))
+                .hint("cancel its operation, or fall back")),
             None => Ok(()),
         }
     }
@@ -129,7 +159,10 @@ impl Job {
         if !dry_run {
             self.import.require_own(client).await?;
             target.set_state(ImportState::Loading).await.map_err(failed)?;
-            eprintln!("note: end-of-day processing waits until the import is live, or `dujiang mainframe discard {}`", self.import.name);
+            eprintln!(
+                "note: end-of-day processing waits until the import is live, or `dujiang mainframe discard {}`",
+                self.import.name
+            );
         }
         let result = load(&extract, &target, dry_run, &mut rejects).await;
         rejects.progress.clear();
@@ -146,32 +179,62 @@ impl Job {
     }
 
     async fn reconcile(&self, client: &Client, data: &Path) -> Result<bool, Failure> {
-        let (started_at, extract, target) = (Timestamp::now(), self.extract()?, self.import.connect(client, data).await?);
+        let (started_at, extract, target) =
+            (Timestamp::now(), self.extract()?, self.import.connect(client, data).await?);
         let mut breaks = FindingsFile::create(&self.out, "breaks.csv", csv::Writer::from_writer)?;
-        let is_takeover = target.status().await.map_err(failed)?.iter().all(|unit| matches!(unit.state, ImportState::Loading | ImportState::Held));
-        let result = reconcile(&extract, &target, if is_takeover { Scope::Takeover } else { Scope::Records }, &mut breaks).await;
+        let is_takeover = target
+            .status()
+            .await
+            .map_err(failed)?
+            .iter()
+            .all(|unit| matches!(unit.state, ImportState::Loading | ImportState::Held));
+        let result = reconcile(
+            &extract,
+            &target,
+            if is_takeover { Scope::Takeover } else { Scope::Records },
+            &mut breaks,
+        )
+        .await;
         breaks.progress.clear();
         let result = result.map_err(failed)?;
         if self.output == Format::Table {
             report::print_reconciliation(&result, &breaks.first)?;
         }
-        let subject = format!("reconciliation of the import {} in {}", self.import.name, self.import.application);
-        let page = report::sign(client, (subject, started_at), &result, &[self.mapping.clone(), breaks.path.clone()], &self.out).await?;
+        let subject =
+            format!("reconciliation of the import {} in {}", self.import.name, self.import.application);
+        let page = report::sign(
+            client,
+            (subject, started_at),
+            &result,
+            &[self.mapping.clone(), breaks.path.clone()],
+            &self.out,
+        )
+        .await?;
         if self.output == Format::Json {
             output::json(&json!({"reconciliation": result, "breaks": breaks.path, "report": page}))?;
         } else {
-            output::line(format_args!("{} is the signed report, and {} has all breaks", page.display(), breaks.path.display()))?;
+            output::line(format_args!(
+                "{} is the signed report, and {} has all breaks",
+                page.display(),
+                breaks.path.display()
+            ))?;
         }
         Ok(result.unexplained == 0)
     }
 
     async fn parallel_run(&self, client: &Client, data: &Path) -> Result<bool, Failure> {
         // Only a platform outside production issues the token, and without a legacy backend no request can leave it.
-        let is_legacy = |spec: &ExternalSystemSpec| spec.backend.iter().flat_map(|it| &it.legacy_of).any(|it| it.as_str() == self.import.application);
+        let is_legacy = |spec: &ExternalSystemSpec| {
+            spec.backend.iter().flat_map(|it| &it.legacy_of).any(|it| it.as_str() == self.import.application)
+        };
         let systems = client.resources::<ExternalSystemSpec>().list(None).await?;
         if self.import.token_file.is_some() || systems.iter().any(|system| is_legacy(&system.spec)) {
-            let hint = "use a platform that issues its own tokens, and where the application has no legacy backend";
-            return Err(Failure::failed("a parallel run posts transactions, so it needs a rehearsal platform").hint(hint));
+            let hint =
+                "use a platform that issues its own tokens, and where the application has no legacy backend";
+            return Err(Failure::failed(
+                "a parallel run posts transactions, so it needs a rehearsal platform",
+            )
+            .hint(hint));
         }
         self.import.require_own(client).await?;
         let (extract, target) = (self.extract()?, self.import.connect(client, data).await?);
@@ -182,7 +245,13 @@ impl Job {
         target.set_state(ImportState::Live).await.map_err(failed)?;
         let mut breaks = FindingsFile::create(&self.out, "breaks.csv", csv::Writer::from_writer)?;
         let day = std::fs::canonicalize(&self.extract).map_err(Failure::file("read", &self.extract))?;
-        let result = replay(&extract, &target, &format!("{}-{}", self.import.name, day.file_name().unwrap_or_default().display()), &mut breaks).await;
+        let result = replay(
+            &extract,
+            &target,
+            &format!("{}-{}", self.import.name, day.file_name().unwrap_or_default().display()),
+            &mut breaks,
+        )
+        .await;
         breaks.progress.clear();
         let (result, path) = (result.map_err(failed)?, self.out.join("differences.csv"));
         let written = csv::Writer::from_path(&path).and_then(|mut file| {
@@ -194,7 +263,11 @@ impl Job {
             output::json(&result)?;
         } else {
             print_replay(&result)?;
-            output::line(format_args!("{} has the transactions, and {} the breaks", path.display(), breaks.path.display()))?;
+            output::line(format_args!(
+                "{} has the transactions, and {} the breaks",
+                path.display(),
+                breaks.path.display()
+            ))?;
         }
         Ok(result.causes.is_empty())
     }
@@ -202,7 +275,10 @@ impl Job {
 
 fn print_replay(result: &ReplayReport) -> Result<(), Failure> {
     for (side, outcomes) in [("legacy", &result.legacy), ("target", &result.target)] {
-        output::line(format_args!("{side}: {}", dujiang_api::validation::join(outcomes.iter().map(|(name, count)| format!("{count} {name}")))))?;
+        output::line(format_args!(
+            "{side}: {}",
+            dujiang_api::validation::join(outcomes.iter().map(|(name, count)| format!("{count} {name}")))
+        ))?;
     }
     let mut table = Table::new(&["CAUSE", "TRANSACTIONS", "CLOSING BREAKS"]);
     for (name, cause) in &result.causes {
@@ -220,13 +296,16 @@ pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
             Command::ParallelRun(job) => job.parallel_run(client, data).await,
             Command::Discard { import, output } => {
                 import.require_own(client).await?;
-                let (target, progress) = (import.connect(client, data).await?, crate::progress::Progress::new());
+                let (target, progress) =
+                    (import.connect(client, data).await?, crate::progress::Progress::new());
                 progress.update("closing the accounts");
                 target.set_state(ImportState::Discarded).await.map_err(failed)?;
                 target.unload().await.map_err(failed)?;
                 progress.clear();
                 match output {
-                    Format::Json => output::json(&json!({"import": import.name, "state": ImportState::Discarded})),
+                    Format::Json => {
+                        output::json(&json!({"import": import.name, "state": ImportState::Discarded}))
+                    }
                     Format::Table => output::line(format_args!("{} discarded", import.name)),
                 }
                 .map(|()| true)

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use dujiang_client::Client;
 use dujiang_devcluster::Failure;
-use dujiang_evidence::{Digest, FORMAT, Kind, Outcome, Report};
+use dujiang_evidence::{Digest, FORMAT, Kind, Outcome, Report, SignatureAlgorithm};
 use dujiang_migration::{Break, Error, LoadReport, Observer, Reconciliation, Rejection};
 use jiff::Timestamp;
 
@@ -28,7 +28,9 @@ pub(super) struct FindingsFile<W> {
 impl<W> FindingsFile<W> {
     pub(super) fn create(dir: &Path, name: &str, wrap: fn(File) -> W) -> Result<Self, Failure> {
         let path = dir.join(name);
-        let file = std::fs::create_dir_all(dir).and_then(|()| File::create(&path)).map_err(Failure::file("write", &path))?;
+        let file = std::fs::create_dir_all(dir)
+            .and_then(|()| File::create(&path))
+            .map_err(Failure::file("write", &path))?;
         Ok(Self { path, writer: wrap(file), first: Vec::new(), progress: Progress::new() })
     }
 
@@ -50,7 +52,11 @@ impl Observer<Rejection> for FindingsFile<File> {
 
 impl Observer<Break> for FindingsFile<csv::Writer<File>> {
     fn found(&mut self, found: Break) -> Result<(), Error> {
-        self.writer.serialize(&found).map_err(std::io::Error::other).and_then(|()| self.writer.flush()).map_err(|error| self.failed(error))?;
+        self.writer
+            .serialize(&found)
+            .map_err(std::io::Error::other)
+            .and_then(|()| self.writer.flush())
+            .map_err(|error| self.failed(error))?;
         if self.first.len() < BREAKS_SHOWN {
             self.first.push(found);
         }
@@ -65,17 +71,31 @@ impl Observer<Break> for FindingsFile<csv::Writer<File>> {
 pub(super) fn print_load(report: &LoadReport, heading: &str) -> Result<(), Failure> {
     let mut table = Table::new(&["TYPE", "READ", heading, "REJECTED"]);
     for it in report {
-        table.row([it.kind.clone(), it.read.to_string(), it.loaded.to_string(), (it.read - it.loaded).to_string()].map(Into::into));
+        table.row(
+            [it.kind.clone(), it.read.to_string(), it.loaded.to_string(), (it.read - it.loaded).to_string()]
+                .map(Into::into),
+        );
     }
     table.print()?;
-    let mut reasons = report.iter().flat_map(|it| it.rejected.iter().map(|(reason, count)| (count, &it.kind, reason)));
+    let mut reasons =
+        report.iter().flat_map(|it| it.rejected.iter().map(|(reason, count)| (count, &it.kind, reason)));
     reasons.try_for_each(|(count, kind, reason)| output::line(format_args!("{count} × {kind}: {reason}")))
 }
 
 pub(super) fn print_breaks(breaks: &[Break]) -> Result<(), Failure> {
     let mut table = Table::new(&["TYPE", "KEY", "FIELD", "SOURCE", "TARGET", "DIFFERENCE", "EXPLANATION"]);
-    for Break { kind, key, field, source, target, difference, explanation } in breaks.iter().take(BREAKS_SHOWN).cloned() {
-        let cells = [kind, key, field, source, target, difference.unwrap_or_default(), explanation.unwrap_or_default()];
+    for Break { kind, key, field, source, target, difference, explanation } in
+        breaks.iter().take(BREAKS_SHOWN).cloned()
+    {
+        let cells = [
+            kind,
+            key,
+            field,
+            source,
+            target,
+            difference.unwrap_or_default(),
+            explanation.unwrap_or_default(),
+        ];
         table.row(cells.map(|text| text.replace(char::is_control, "?").into()));
     }
     if breaks.is_empty() { Ok(()) } else { table.print() }
@@ -83,7 +103,10 @@ pub(super) fn print_breaks(breaks: &[Break]) -> Result<(), Failure> {
 
 pub(super) fn print_reconciliation(result: &Reconciliation, breaks: &[Break]) -> Result<(), Failure> {
     for (kind, (read, found)) in &result.counts {
-        output::line(format_args!("{kind}: {read} read = {found} loaded + {} rejected or missing", read - found))?;
+        output::line(format_args!(
+            "{kind}: {read} read = {found} loaded + {} rejected or missing",
+            read - found
+        ))?;
     }
     let mut table = Table::new(&["TYPE", "AMOUNT", "GROUP", "SOURCE", "TARGET", "DIFFERENCE"]);
     for it in result.totals.iter().cloned() {
@@ -96,9 +119,17 @@ pub(super) fn print_reconciliation(result: &Reconciliation, breaks: &[Break]) ->
 }
 
 /// Has the platform sign a reconciliation with the digests of its files, and returns the path of the HTML page.
-pub(super) async fn sign(client: &Client, (subject, started_at): (String, Timestamp), result: &Reconciliation, files: &[PathBuf], dir: &Path) -> Result<PathBuf, Failure> {
+pub(super) async fn sign(
+    client: &Client,
+    (subject, started_at): (String, Timestamp),
+    result: &Reconciliation,
+    files: &[PathBuf],
+    dir: &Path,
+) -> Result<PathBuf, Failure> {
     let digest = |path: &PathBuf| {
-        let digest = std::fs::read(path).map(|bytes| Digest::of(&bytes)).map_err(Failure::file("read", path))?;
+        let digest = std::fs::read(path)
+            .map(|bytes| Digest::of(SignatureAlgorithm::default(), &bytes))
+            .map_err(Failure::file("read", path))?;
         Ok(format!("{} has the digest {digest}.", path.file_name().unwrap_or_default().display()))
     };
     let now = Timestamp::now();

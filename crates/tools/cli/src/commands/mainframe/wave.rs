@@ -19,7 +19,9 @@ use crate::output::{self, Format};
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
     /// Create a wave, or replace its mapping
-    #[command(after_help = "Example:\n  dujiang mainframe wave plan emei --application bank --source group-core-prod-zos --selector 0002 --mapping mapping.yaml")]
+    #[command(
+        after_help = "Example:\n  dujiang mainframe wave plan emei --application bank --source group-core-prod-zos --selector 0002 --mapping mapping.yaml"
+    )]
     Plan {
         /// The wave's name
         name: String,
@@ -70,10 +72,20 @@ pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
     match command {
         Command::Plan { name, application, source, selector, mapping, output } => {
             let mapping = Mapping::read(mapping).map_err(Failure::usage)?;
-            let spec = WaveSpec { application: application.clone(), source: source.clone(), selector: selector.clone(), mapping };
+            let spec = WaveSpec {
+                application: application.clone(),
+                source: source.clone(),
+                selector: selector.clone(),
+                mapping,
+            };
             let document = json!({"apiVersion": API_VERSION, "kind": WaveSpec::KIND, "metadata": {"name": name}, "spec": spec});
-            let stored: Value = context.call(client.request(Method::PUT, &format!("/v1/waves/{name}")).body(&document).json())?;
-            if *output == Format::Json { output::json(&stored) } else { output::line(format_args!("wave/{name} planned")) }
+            let stored: Value = context
+                .call(client.request(Method::PUT, &format!("/v1/waves/{name}")).body(&document).json())?;
+            if *output == Format::Json {
+                output::json(&stored)
+            } else {
+                output::line(format_args!("wave/{name} planned"))
+            }
         }
         Command::Start(Request { name, options }) | Command::FallBack(Request { name, options }) => {
             let (wave, generation) = (name.clone(), context.call(waves.get(name))?.metadata.generation);
@@ -86,16 +98,28 @@ pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
         Command::Status { name, output } => {
             let (status, mut operation) = (context.call(waves.get(name))?.status, None);
             if !status.operation.is_empty() {
-                operation = context.call(client.get_opt::<Operation>(&format!("/v1/operations/{}", status.operation)))?;
+                operation = context
+                    .call(client.get_opt::<Operation>(&format!("/v1/operations/{}", status.operation)))?;
             }
-            let result = operation.as_ref().and_then(|it| serde_json::from_value::<WaveProgress>(it.status.result.clone()?).ok());
+            let result = operation
+                .as_ref()
+                .and_then(|it| serde_json::from_value::<WaveProgress>(it.status.result.clone()?).ok());
             if *output == Format::Json {
                 return output::json(&json!({"status": status, "progress": result}));
             }
             output::line(format_args!("{name} is {}", json!(status.phase).as_str().unwrap_or_default()))?;
             let Some((operation, result)) = operation.zip(result) else { return Ok(()) };
-            let step = operation.status.step.as_ref().map(|step| format!(", step {} {}", step.name, result.activity));
-            output::line(format_args!("{} {}{}", operation.name(), operations::state(&operation), step.unwrap_or_default()))?;
+            let step = operation
+                .status
+                .step
+                .as_ref()
+                .map(|step| format!(", step {} {}", step.name, result.activity));
+            output::line(format_args!(
+                "{} {}{}",
+                operation.name(),
+                operations::state(&operation),
+                step.unwrap_or_default()
+            ))?;
             if result.reconciliation.counts.is_empty() {
                 return report::print_breaks(&result.breaks);
             }

@@ -48,12 +48,14 @@ pub(crate) fn table(version: u64, instances: &[SocketAddr]) -> RoutingTable {
     let header = |prefix: &str, name: &str| RouteRule {
         prefix: prefix.to_owned(),
         key: KeySource::Header { name: name.to_owned(), form: KeyForm::Hash },
-        limits: None, aliases: false,
+        limits: None,
+        aliases: false,
     };
     let segment = |prefix: &str, form| RouteRule {
         prefix: prefix.to_owned(),
         key: KeySource::Segment { form },
-        limits: None, aliases: false,
+        limits: None,
+        aliases: false,
     };
     let routes = vec![
         segment("/customers/", KeyForm::Hash),

@@ -119,7 +119,8 @@ fn account(world: &World, deposit: &world::Deposit) -> Account {
         // Simulated customers may overdraw freely, except on repayment accounts.
         limit_minor: if world.is_collected_from(&deposit.account_ref) { 0 } else { i64::MIN },
         principal: world.principal(&deposit.account_ref).to_string(),
-        product: Product::Deposit(Deposit { carried_minor: 0,
+        product: Product::Deposit(Deposit {
+            carried_minor: 0,
             accrued: accrued.into(),
             terms: deposit_terms(&world.products[deposit.product]),
         }),

@@ -1,0 +1,85 @@
+# Maps the datasets of core.cob to the bank's records. See docs/reference/import.md.
+datasets:
+  CUSTOMERS: { copybook: copybooks/CUSTOMER.cpy, code_page: 1388 }
+  MASTER: { copybook: copybooks/MASTER.cpy, select: ["IS-CURRENT:CURRENT-TERMS", "IS-CONTRACT:CONTRACT-TERMS"] }
+  LEDGER: { copybook: copybooks/LEDGER.cpy }
+  REQUESTS: { copybook: copybooks/REQUEST.cpy }
+  TRANSACTIONS: { copybook: copybooks/POSTING.cpy }
+  POSTINGS: { copybook: copybooks/POSTING.cpy }
+
+lookups:
+  chart:
+    values: { "1001": "100102", "1132": "113201", "1303": "130302", "2011": "201101", "2012": "201102", "2231": "223101", "2232": "223102" }
+  card-holder: { dataset: MASTER, when: { "${ACCOUNT-TYPE}": C }, key: "${CARD-NUMBER}", value: "${CUSTOMER-ID}/${ACCOUNT-NUMBER}" }
+
+records:
+  - type: customer
+    dataset: CUSTOMERS
+    fields: { customer: "${HOLDER-ID}", name: "${HOLDER-NAME}" }
+  - type: account
+    dataset: MASTER
+    when: { "${ACCOUNT-TYPE}": C }
+    fields:
+      <<: &account { number: "${ACCOUNT-NUMBER}", customer: "${CUSTOMER-ID}", member: "${MEMBER-CODE}", branch: "${BRANCH-CODE}", currency: CNY }
+      product: personal-current
+      balance: ${BALANCE}
+      accrued_interest: ${ACCRUED-INTEREST}
+  - type: time-deposit
+    dataset: MASTER
+    when: { "${ACCOUNT-TYPE}": T }
+    fields:
+      <<: *account
+      product: personal-term.legacy
+      balance: ${BALANCE}
+      accrued_interest: ${ACCRUED-INTEREST}
+      linked_account: ${LINKED-ACCOUNT}
+      rate: ${ANNUAL-RATE}
+      term_start: ${START-DATE|date:%Y%m%d}
+      months: ${TERM-MONTHS}
+      renews: "true"
+  - type: loan
+    dataset: MASTER
+    when: { "${ACCOUNT-TYPE}": L }
+    fields:
+      <<: *account
+      product: farmer-loan.legacy
+      balance: ${BALANCE|negate}
+      accrued_interest: ${ACCRUED-INTEREST|negate}
+      linked_account: ${LINKED-ACCOUNT}
+      rate: ${ANNUAL-RATE}
+      period_start: ${START-DATE|date:%Y%m%d}
+      instalments: ${TERM-MONTHS}
+      method: equal_instalments
+  - type: hold
+    dataset: MASTER
+    when: { "${HOLD-AMOUNT|abs}": "!0" }
+    fields:
+      customer: ${CUSTOMER-ID}
+      account: ${ACCOUNT-NUMBER}
+      reference: card authorization
+      amount: ${HOLD-AMOUNT}
+      currency: CNY
+      last_day: ${HOLD-LAST-DAY|date:%Y%m%d}
+  - type: number  # a card; an account's own number is implied
+    dataset: MASTER
+    when: { "${ACCOUNT-TYPE}": C }
+    fields: { number: "${CARD-NUMBER}", account: "${ACCOUNT-NUMBER}", customer: "${CUSTOMER-ID}" }
+  - type: request
+    dataset: REQUESTS
+    fields: { number: "${REQUEST-NUMBER}", key: "${REQUEST-KEY}" }
+  - type: ledger
+    dataset: LEDGER
+    fields: { member: "${LEDGER-MEMBER}", branch: "${LEDGER-BRANCH}", code: "${LEDGER-CODE|lookup:chart}", currency: CNY, balance: "${LEDGER-BALANCE}" }
+
+fallback:
+  dataset: POSTINGS
+  fields: { POSTING-ID: "${id}", POSTING-NUMBER: "${number}", POSTING-KIND: "${kind}", POSTING-AMOUNT: "${amount}", POSTING-KEY: "${key}" }
+
+replay:
+  dataset: TRANSACTIONS
+  id: ${POSTING-ID}
+  outcome: ${POSTING-KIND}
+  affects: ${POSTING-NUMBER|lookup:card-holder}
+  requests:
+    - path: /v1/accounts/${POSTING-NUMBER}/cash-withdrawals
+      body: '{"amount": {"minor": ${POSTING-AMOUNT|abs|shift:2}, "currency": "CNY"}}'
