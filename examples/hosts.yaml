@@ -59,6 +59,8 @@ applications:
 
     # Commands that drills and `dujiang up` run, and reports for the console. See docs/reference/hooks.md.
     hooks:
+      import:
+        token: { scopes: [imports:read, imports:write], claims: { principal_type: channel, member: "0000" } }
       workload: [dujiang-bank-tools, hook, workload]
       checker: [dujiang-bank-tools, hook, checker]
       loss_decoder: [dujiang-bank-tools, hook, loss-decoder]

@@ -25,6 +25,8 @@ import PipelineOverview from './PipelineOverview.svelte';
 import SnapshotActions from './SnapshotActions.svelte';
 import UnitActions from './UnitActions.svelte';
 import UnitOverview from './UnitOverview.svelte';
+import WaveActions from './WaveActions.svelte';
+import WaveOverview from './WaveOverview.svelte';
 
 /** A resource with its observed state. */
 export interface ResourceRow {
@@ -129,6 +131,7 @@ export const DOCUMENT_EXTENSIONS: Record<string, { Actions?: DocumentComponent; 
   pipelines: { Overview: PipelineOverview },
   snapshots: { Actions: SnapshotActions },
   invoices: { Overview: InvoiceOverview },
+  waves: { Actions: WaveActions, Overview: WaveOverview },
 };
 
 /** Kinds without an extension are polled. */
@@ -143,6 +146,7 @@ export function columnsOf(kind: KindInfo): string[] {
 }
 
 function formatCell(field: string, value: unknown): string {
+  if (field === 'phase' && Object.hasOwn(t().waves.phases, String(value))) return translate(t().waves.phases, String(value));
   if (typeof value === 'boolean' || (['type', 'scheduling'].includes(field) && value)) return translate(t().values, String(value));
   return typeof value === 'string' && /^\d{4}-\d\d-\d\dT[\d:.]+Z$/.test(value) ? formatTime(value) : formatValue(value);
 }

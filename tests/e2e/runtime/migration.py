@@ -207,7 +207,8 @@ class Waves(MigrationCase):
 
     def run_without_data_center(self, verb, wave, steps):
         with contextlib.ExitStack() as faults:
-            observed = next(step for step in self.steps(operation := self.request(verb, wave)) if step in steps)
+            operation = self.request(verb, wave)
+            observed = next(step for step in self.steps(operation) if step in steps)
             print(f"powering off a data center at {observed}", file=sys.stderr)
             faults.enter_context(cluster.powered_off(cluster.homes()["unit-1"]))
             self.finish(operation)

@@ -13,7 +13,7 @@
 
   /** Built-in pages by group, each with the permission that it needs. */
   const PAGES = {
-    workloads: { applications: 'status.read', units: 'status.read', databases: 'status.read', migrationsets: 'resources.read' },
+    workloads: { applications: 'status.read', units: 'status.read', databases: 'status.read', migrationsets: 'resources.read', waves: 'resources.read' },
     services: { servicemap: 'metrics.read' },
     infrastructure: { datacenters: 'status.read', hosts: 'resources.read', backuprepositories: 'resources.read', operations: 'resources.read' },
     observability: { alerts: 'metrics.read', explore: 'metrics.read' },

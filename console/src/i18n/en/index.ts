@@ -8,6 +8,7 @@ import * as operations from './operations';
 import * as resources from './resources';
 import * as services from './services';
 import * as telemetry from './telemetry';
+import * as waves from './waves';
 
 export const en = {
   ...common.messages,
@@ -19,6 +20,7 @@ export const en = {
   ...resources.messages,
   ...services.messages,
   ...telemetry.messages,
+  ...waves.messages,
 };
 
 /** The shape of a catalog. A missing translation is a type error. */

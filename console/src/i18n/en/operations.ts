@@ -69,6 +69,8 @@ export const messages = {
     rollout: 'Roll out',
     'emergency-rollout': 'Emergency rollout',
     rollback: 'Roll back',
+    'migrate-wave': 'Cut over',
+    'fall-back': 'Fall back',
     'lift-hold': 'Resume automatic promotion',
   },
   /** Shown before a workflow is started or approved. Other workflows show their schema's description. */

@@ -9,6 +9,7 @@ import * as operations from './operations';
 import * as resources from './resources';
 import * as services from './services';
 import * as telemetry from './telemetry';
+import * as waves from './waves';
 
 export const zh: Messages = {
   ...common.messages,
@@ -20,4 +21,5 @@ export const zh: Messages = {
   ...resources.messages,
   ...services.messages,
   ...telemetry.messages,
+  ...waves.messages,
 };

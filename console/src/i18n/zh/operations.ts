@@ -69,6 +69,8 @@ export const messages = {
     rollout: '发布',
     'emergency-rollout': '紧急发布',
     rollback: '回滚',
+    'migrate-wave': '切换上线',
+    'fall-back': '回退',
     'lift-hold': '恢复自动晋级',
   },
   /** Shown before a workflow is started or approved. Other workflows show their schema's description. */

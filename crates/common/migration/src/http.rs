@@ -15,6 +15,8 @@ use crate::error::Error;
 
 /// Longer than a failover.
 const RETRY_FOR: Duration = Duration::from_secs(90);
+/// A status of 500 does not pass with time, and requests may be held meanwhile.
+const DEFECTS_MAX: u32 = 5;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The gateways of an application, or the adapter of a legacy system.
@@ -43,6 +45,7 @@ impl Endpoints {
     ) -> Result<Response, Error> {
         let (started, key) =
             (Instant::now(), key.map_or_else(|| uuid::Uuid::now_v7().to_string(), str::to_owned));
+        let mut defects = 0;
         loop {
             let failures = self.failures.load(Ordering::Relaxed);
             let url = failures
@@ -66,10 +69,13 @@ impl Endpoints {
                 {
                     return Ok(response);
                 }
-                Ok(response) => describe(response).await,
+                Ok(response) => {
+                    defects += u32::from(response.status() == StatusCode::INTERNAL_SERVER_ERROR);
+                    describe(response).await
+                }
                 Err(error) => chain(&error),
             };
-            if started.elapsed() > RETRY_FOR {
+            if started.elapsed() > RETRY_FOR || defects > DEFECTS_MAX {
                 return Err(Error(format!("{method} {url}{path} keeps failing: {cause}")));
             }
             self.failures.store(failures + 1, Ordering::Relaxed);

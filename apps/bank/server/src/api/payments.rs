@@ -141,7 +141,7 @@ impl TransferRequest {
         if from == to {
             return Err(Problem::new(Code::RequestInvalid, "payer and payee must be different accounts"));
         }
-        let kind = InstructionKind::Transfer { from, to, same_unit: access.unit().owns(to.slot()) };
+        let kind = InstructionKind::transfer(access.unit(), from, to);
         Ok(PostingInstruction::new(key, kind, amount, text))
     }
 }

@@ -2,7 +2,7 @@
 
 use dujiang_api::Problem;
 use dujiang_bank_domain::{AccountNumber, Money};
-use dujiang_sdk::{Failure, Reply, RequestKey, StoredResponse, Trace};
+use dujiang_sdk::{Failure, Reply, RequestKey, StoredResponse, Trace, Unit};
 use http::StatusCode;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -33,6 +33,13 @@ pub(crate) enum InstructionKind {
     LegacyTransfer { from: AccountNumber, to: String },
     /// Payment to another bank.
     Payment { from: AccountNumber, to: Payee },
+}
+
+impl InstructionKind {
+    /// A transfer from an account of `unit`.
+    pub(crate) fn transfer(unit: &Unit, from: AccountNumber, to: AccountNumber) -> Self {
+        Self::Transfer { from, to, same_unit: unit.owns(to.slot()) }
+    }
 }
 
 /// A client's request to move money.

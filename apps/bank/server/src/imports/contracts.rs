@@ -156,7 +156,7 @@ pub(super) async fn write(
         linked.push(current.to_string());
         match contract {
             Contract::Deposit { deposit, renews } => {
-                documents.push(json!(Holding::FixedTerm { deposit: deposit.clone(), renews: *renews }))
+                documents.push(json!(Holding::FixedTerm { deposit: deposit.clone(), renews: *renews }));
             }
             Contract::Loan(loan) => {
                 let (agreement, state) = &**loan;

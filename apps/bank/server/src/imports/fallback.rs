@@ -41,7 +41,7 @@ const ACCOUNTS: &str =
     "SELECT account FROM accounts WHERE import_id = $1 AND account > $2 ORDER BY account LIMIT $3";
 /// A key belongs to the account that its request named. That of a transfer's credit is the message's ID.
 const ENTRIES: &str = "
-    SELECT posting, legacy_number, kind, sum(entries.amount_minor)::bigint AS amount_minor, entries.currency, postings.booking_day, text,
+    SELECT postings.posting, legacy_number, kind, sum(entries.amount_minor)::bigint AS amount_minor, entries.currency, postings.booking_day, text,
         CASE WHEN postings.account = entries.account THEN coalesce(peer_posting::text, idempotency_key) END AS key
     FROM accounts JOIN entries USING (account) JOIN postings USING (posting)
     WHERE accounts.account = ANY($1) AND entries.account = ANY($1) AND kind <> 'migration'

@@ -291,8 +291,7 @@ impl Task {
                 post(InstructionKind::Withdrawal { from }, amount, text, value_day).await
             }
             &Self::Transfer { from, to, amount, ref text, value_day } => {
-                let same_unit = unit.owns(to.slot());
-                post(InstructionKind::Transfer { from, to, same_unit }, amount, text, value_day).await
+                post(InstructionKind::transfer(unit, from, to), amount, text, value_day).await
             }
             &Self::LegacyTransfer { from, ref to, amount, ref text } => {
                 post(InstructionKind::LegacyTransfer { from, to: to.clone() }, amount, text, None).await

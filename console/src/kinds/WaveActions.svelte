@@ -1,0 +1,15 @@
+<!-- Toolbar button of a wave: cut over, or fall back. -->
+<script lang="ts">
+  import type { WaveStatus } from '../api/generated';
+  import WorkflowButton from '../components/cloud/WorkflowButton.svelte';
+  import type { Resource } from '../model/resource';
+
+  let { resource }: { resource: Resource } = $props();
+
+  const WORKFLOWS: Partial<Record<WaveStatus['phase'], string>> = { planned: 'migrate-wave', returned: 'migrate-wave', migrated: 'fall-back' };
+
+  const { name: wave, generation } = $derived(resource.metadata);
+  const type = $derived(WORKFLOWS[(resource.status as WaveStatus).phase]);
+</script>
+
+{#if type}<WorkflowButton {type} params={{ wave, generation }} subject={wave} permission="databases.maintain" />{/if}
