@@ -21,6 +21,7 @@ from bank import Gateways, add_gateway_options
 HERE = Path(__file__).parent
 MEMBERS = "0002", "0003", "0004"
 CODES = {"UNKNOWN": "account.not_found", "BLOCKED": "account.blocked", "FUNDS": "account.insufficient_funds"}
+DEMO_ACCOUNTS_MAX = 1000
 POSTING_WIDTHS = 64, 19, 20, 16, 128
 
 
@@ -124,9 +125,9 @@ class Core:
                 self.applied.add(identifier)
 
     def accounts(self, member):
-        """The account and card numbers of a member's current accounts."""
-        found = []
-        for serial in range(1, self.count + 1):
+        """The account and card numbers of a member's first current accounts."""
+        found, first = [], 1 + MEMBERS.index(member) * self.count // len(MEMBERS)
+        for serial in range(first, min(first + DEMO_ACCOUNTS_MAX, self.count + 1)):
             with contextlib.suppress(Rejection):
                 found.append(self.read(f"62{member}0{serial:09}")[:2])
         return found

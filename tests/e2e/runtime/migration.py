@@ -216,10 +216,10 @@ class Waves(MigrationCase):
     def test_no_payment_is_lost_or_doubled(self):
         self.start_legacy(300)
         dujiang("operator", "create", unique("checker"), "--out", self.directory / "checker.pem")
-        cluster.apply("Zone", "legacy", approval=False)
+        cluster.apply("Zone", "dev-test", approval=False)
         cluster.apply("Tenant", "union")
         cluster.apply("Project", "union-core")
-        cluster.apply("Environment", "union-core-prod", zone="legacy")
+        cluster.apply("Environment", "union-core-prod", zone="dev-test")
         cluster.apply("ExternalSystem", "union-core-prod-zos", address=self.legacy.split(":")[0], health_port=8470, backend={"port": 8470, "legacy_of": "bank"})
         self.addCleanup(cluster.apply, "ExternalSystem", "union-core-prod-zos", address=self.legacy.split(":")[0], health_port=8470)
         for wave, member in ("first", "0002"), ("second", "0003"):
