@@ -3,7 +3,9 @@
 use std::sync::Arc;
 
 use axum::Router;
+use dujiang_api::Slot;
 use dujiang_api::import::AliasTarget;
+use dujiang_bank_domain::AccountNumber;
 use dujiang_routing::slot_of;
 use dujiang_sdk::{
     AliasQuery, Application, Claims, Code, Failure, Message, MessageOutcome, Migration, Transaction, Unit,
@@ -126,6 +128,18 @@ impl Application for Bank {
             RECALL_MESSAGE => recalls::settle(tx, message, outcome).await,
             _ => cross_unit::settle(tx, message, outcome).await,
         }
+    }
+
+    fn batch_slot(message: &Message) -> Option<Slot> {
+        cross_unit::payee(message).map(AccountNumber::slot)
+    }
+
+    async fn receive_batch(&self, tx: &Transaction, unit: &Unit, messages: &[&Message]) -> Result<Vec<Option<MessageOutcome>>, Failure> {
+        cross_unit::receive_batch(tx, unit, messages).await
+    }
+
+    async fn settle_applied(&self, tx: &Transaction, messages: &[&Message]) -> Result<(), Failure> {
+        cross_unit::complete(tx, messages).await
     }
 
     async fn resolve(&self, unit: &UnitContext, query: AliasQuery) -> Result<AliasTarget, Failure> {

@@ -173,7 +173,7 @@ async fn client(
         due += schedule.interval.unwrap_or_default();
         match (status, kind) {
             (200, Kind::Bulk | Kind::HotBulk) => {
-                let done = count(&http.body, r#""status":201"#);
+                let done = count(&http.body, r#""status":201"#) + count(&http.body, r#""status":202"#);
                 counts.done += done;
                 counts.rejected += u64::try_from(BULK).unwrap_or(u64::MAX) - done;
             }

@@ -242,6 +242,21 @@ tests:
               summary: "WAL replay of unit u in c is paused, delayed or lagging"
               runbook_url: docs/runbooks/ReplayLagHigh.md
 
+  - name: the messages of one unit wait
+    interval: 1m
+    input_series:
+      - { series: 'dujiang_app_message_backlog_age_seconds{unit="u",dc="a"}', values: "0+60x10" }
+      - { series: 'dujiang_app_message_backlog_age_seconds{unit="v",dc="a"}', values: "1x10" }
+    alert_rule_test:
+      - { eval_time: 1m, alertname: MessageBacklogOld }
+      - eval_time: 5m
+        alertname: MessageBacklogOld
+        exp_alerts:
+          - exp_labels: { severity: critical, unit: u }
+            exp_annotations:
+              summary: "Messages from unit u to other units have been waiting for more than a minute"
+              runbook_url: docs/runbooks/MessageBacklogOld.md
+
   - name: the archive of one unit stops
     interval: 1m
     input_series:

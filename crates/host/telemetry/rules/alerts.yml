@@ -137,6 +137,13 @@ groups:
 
   - name: backups
     rules:
+      - alert: MessageBacklogOld
+        expr: max by (unit) (dujiang_app_message_backlog_age_seconds) > 60
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "Messages from unit {{ $labels.unit }} to other units have been waiting for more than a minute"
+          runbook_url: docs/runbooks/MessageBacklogOld.md
       - alert: BackupFailing
         expr: max by (unit) (dujiang_agent_backup_failing) == 1
         for: 5m

@@ -1,6 +1,7 @@
 //! The trait that an application implements to be served by the SDK.
 
 use axum::Router;
+use dujiang_api::Slot;
 use dujiang_api::import::AliasTarget;
 use prometheus_client::registry::Registry;
 
@@ -63,6 +64,34 @@ pub trait Application: Send + Sync + 'static {
         unit: &Unit,
         message: &Message,
     ) -> impl Future<Output = Result<(), Failure>> + Send;
+
+    /// The slot of a message's receiver, if [`Application::receive_batch`] can apply the message.
+    fn batch_slot(message: &Message) -> Option<Slot> {
+        let _ = message;
+        None
+    }
+
+    /// Applies new messages in one transaction, and returns one outcome for each. `None` means that the message had no
+    /// effect; it is then delivered alone.
+    fn receive_batch(
+        &self,
+        tx: &Transaction,
+        unit: &Unit,
+        messages: &[&Message],
+    ) -> impl Future<Output = Result<Vec<Option<MessageOutcome>>, Failure>> + Send {
+        let _ = (tx, unit);
+        std::future::ready(Ok(vec![None; messages.len()]))
+    }
+
+    /// Like [`Application::settle`], for messages of a batch that were all applied.
+    fn settle_applied(&self, tx: &Transaction, messages: &[&Message]) -> impl Future<Output = Result<(), Failure>> + Send {
+        async move {
+            for message in messages {
+                self.settle(tx, message, &MessageOutcome::Applied).await?;
+            }
+            Ok(())
+        }
+    }
 
     /// Completes or compensates a sent message once its outcome is known. Its effects commit exactly once.
     /// Must not reject.

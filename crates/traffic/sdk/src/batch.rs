@@ -92,7 +92,12 @@ pub struct FencedConnection<'a> {
     pub wait_for_locks: bool,
 }
 
-impl FencedConnection<'_> {
+impl<'a> FencedConnection<'a> {
+    /// The unit.
+    pub fn unit(self) -> &'a Unit {
+        self.unit
+    }
+
     /// Begins the transaction, pipelined with the statements, and returns their rows.
     pub async fn begin(self, calls: &[BoundStatement<'_>]) -> Result<(Transaction, Vec<Vec<Row>>), Failure> {
         Transaction::begin(self.unit, self.epoch, self.mode, calls).await

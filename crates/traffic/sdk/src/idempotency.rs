@@ -49,6 +49,10 @@ impl RequestKey {
         &self.key
     }
 
+    pub(crate) fn hash(&self) -> &[u8] {
+        &self.hash
+    }
+
     /// The problem for a key that is reused with a different request.
     pub fn reused() -> Problem {
         let detail = "this key was used for a different request; use a new key";

@@ -33,6 +33,21 @@ pub struct Message {
     pub payload: serde_json::Value,
 }
 
+/// Most messages in one delivery.
+pub(crate) const BATCH_MESSAGES_MAX: usize = 500;
+/// Most bytes of one delivery.
+pub(crate) const DELIVERY_BYTES_MAX: usize = 1 << 20;
+/// A day less than the inbox keeps its records, to allow for clock skew.
+const REDELIVERY_MAX_S: u64 = 29 * 86_400;
+
+impl Message {
+    /// Whether the inbox may have pruned this message's record, so that applying it could repeat its effect.
+    pub(crate) fn is_expired(&self) -> bool {
+        let sent = self.id.get_timestamp().filter(|_| self.id.get_version_num() == 7);
+        sent.is_some_and(|sent| sent.to_unix().0 + REDELIVERY_MAX_S < jsonwebtoken::get_current_timestamp())
+    }
+}
+
 /// The final outcome of a message. It is redelivered until one is received.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "outcome", rename_all = "lowercase")]

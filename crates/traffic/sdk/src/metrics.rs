@@ -43,7 +43,8 @@ pub(crate) struct Metrics {
     pub(crate) unknown: Counter,
     pub(crate) replays: Counter,
     pub(crate) deliveries: Family<DeliveryLabels, Counter>,
-    pub(crate) pending: Family<UnitLabels, Gauge>,
+    pub(crate) backlog: Family<UnitLabels, Gauge>,
+    pub(crate) backlog_age: Family<UnitLabels, Gauge>,
 }
 
 impl Metrics {
@@ -57,7 +58,7 @@ impl Metrics {
         let unknown = Counter::default();
         let replays = Counter::default();
         let deliveries = Family::default();
-        let pending = Family::default();
+        let (backlog, backlog_age) = (Family::default(), Family::default());
         registry.register("requests", "Completed requests", requests.clone());
         registry.register_with_unit("request_duration", "Request latency", Unit::Seconds, seconds.clone());
         registry.register("batch_requests", "Requests per batch", batches.clone());
@@ -65,9 +66,10 @@ impl Metrics {
         registry.register("outcomes_unknown", "Commits whose outcome is not known", unknown.clone());
         registry.register("replays", "Idempotent writes replayed", replays.clone());
         registry.register("deliveries", "Messages to other units by outcome", deliveries.clone());
-        registry.register("messages_in_flight", "Messages claimed and not settled", pending.clone());
+        registry.register("message_backlog", "Messages whose outcome is open", backlog.clone());
+        registry.register_with_unit("message_backlog_age", "Age of the oldest such message", Unit::Seconds, backlog_age.clone());
         register_application(&mut registry);
-        Self { registry, requests, seconds, batches, retries, unknown, replays, deliveries, pending }
+        Self { registry, requests, seconds, batches, retries, unknown, replays, deliveries, backlog, backlog_age }
     }
 
     /// Encodes the metrics in the OpenMetrics text format.

@@ -4,47 +4,56 @@
 //! failover can lose. Messages are therefore sent only after the later commit that claims them has reached
 //! the sync set.
 
+use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::protocol::HEADER_IDEMPOTENCY_KEY;
 use dujiang_api::{DcId, Epoch};
 use dujiang_pki::{AllowedPeers, Identity, Role};
+use dujiang_routing::slot_of;
+use dujiang_service::lock;
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
+use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep_until};
 use tokio_postgres::Row;
+use uuid::Uuid;
 
 use crate::application::Application;
+use crate::delivery_queue::{Claimed, DeliveryQueue, Lane};
 use crate::failure::Failure;
+use crate::housekeeping::{self, Statement};
 use crate::message::{HEADER_SIGNATURE, Message, MessageOutcome};
-use crate::metrics::{DeliveryLabels, Metrics, UnitLabels};
+use crate::metrics::{DeliveryLabels, Metrics};
 use crate::session::Session;
 use crate::startup::StartError;
-use crate::trace::{Span, TRACEPARENT, Trace};
+use crate::trace::{TRACEPARENT, Trace};
 use crate::transaction::{self, Mode, Transaction, TransactionBody};
 use crate::units::{Unit, Units};
 
-/// Concurrent deliveries per unit; below the pool size, because each settles in a transaction.
-const IN_FLIGHT_MAX: usize = 12;
+/// Messages per claim.
+const CLAIM_MAX: usize = 2_000;
+/// Between two claims under load. A delivery costs three commits, which this spreads over more messages.
+const CLAIM_INTERVAL: Duration = Duration::from_millis(50);
 /// Polling finds retries and messages written by other instances.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Longer than the receiver's statement and commit timeouts.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
 const CONNECT_MAX: Duration = Duration::from_secs(2);
-/// Valid responses are a few hundred bytes.
-const RESPONSE_BYTES_MAX: u64 = 16 * 1024;
-const CLEANUP_INTERVAL: Duration = Duration::from_secs(600);
+/// An outcome has a few hundred bytes.
+const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 
 /// Claims messages for 25 s, longer than `DELIVERY_TIMEOUT`. A due time further ahead means that the clock
 /// was set back, so it counts as due.
 const CLAIM: &str = "
     UPDATE dujiang_outbox SET attempts = attempts + 1, next_attempt = now() + interval '25 seconds'
-    WHERE message IN (
+    WHERE message = ANY(ARRAY(
         SELECT message FROM dujiang_outbox
         WHERE state = 'pending' AND (next_attempt <= now() OR next_attempt > now() + interval '25 seconds')
         ORDER BY next_attempt LIMIT $1
-    )
+    )) AND state || '' = 'pending'
     RETURNING message, destination, kind, payload, traceparent";
 /// Releases the claims of the previous relay.
 const RELEASE: &str =
@@ -52,18 +61,11 @@ const RELEASE: &str =
 /// Exponential backoff from 200 ms to about 6 s; the usual cause is a moving unit.
 const POSTPONE: &str = "
     UPDATE dujiang_outbox SET next_attempt = now() + interval '100 milliseconds' * 2 ^ least(attempts, 6)
-    WHERE message = $1 AND state = 'pending'";
+    WHERE message = ANY(ARRAY(SELECT unnest($1::uuid[]))) AND state || '' = 'pending'";
+/// The expression on `state` keeps the planner from scanning the index of all pending messages.
 const SETTLE: &str = "
-    UPDATE dujiang_outbox SET state = 'done', outcome = $2 WHERE message = $1 AND state = 'pending'
-    RETURNING message";
-/// Idempotency records expire after 30 days. Inbox records never expire.
-const CLEAR_OUTCOMES: &str = "
-    DELETE FROM dujiang_idempotency WHERE key IN (
-        SELECT key FROM dujiang_idempotency WHERE created_at < now() - interval '30 days' LIMIT 1000)";
-const CLEAR_OUTBOX: &str = "
-    DELETE FROM dujiang_outbox WHERE message IN (
-        SELECT message FROM dujiang_outbox
-        WHERE created_at < now() - interval '30 days' AND state = 'done' LIMIT 1000)";
+    UPDATE dujiang_outbox SET state = 'done', outcome = $2
+    WHERE message = ANY(ARRAY(SELECT unnest($1::uuid[]))) AND state || '' = 'pending' RETURNING message";
 
 /// Relay of one unit under one epoch.
 pub(crate) struct Relay<A> {
@@ -81,35 +83,54 @@ pub(crate) fn http_client(identity: &Identity, dc: &DcId) -> Result<reqwest::Cli
     Ok(client.connect_timeout(CONNECT_MAX).timeout(DELIVERY_TIMEOUT).build()?)
 }
 
+/// Reports the end of a unit's congestion when its relay stops.
+struct Congestion<'a>(&'a Unit);
+
+impl Drop for Congestion<'_> {
+    fn drop(&mut self) {
+        lock(&self.0.congested).clear();
+    }
+}
+
 impl<A: Application> Relay<A> {
-    /// Runs until the connection is lost or the epoch changes. `lock` holds the unit's advisory lock.
-    pub(crate) async fn run(self: Arc<Self>, lock: &Session) -> Result<(), Failure> {
+    /// Runs until the connection is lost or the epoch changes. `session` holds the unit's advisory lock.
+    pub(crate) async fn run(self: Arc<Self>, session: &Session) -> Result<(), Failure> {
         self.write(&Statement(RELEASE)).await?;
-        let mut in_flight = JoinSet::new();
-        let mut due = true;
-        let mut last_cleanup = tokio::time::Instant::now();
-        let pending =
-            self.metrics.pending.get_or_create_owned(&UnitLabels { unit: self.unit.name().to_string() });
-        while !lock.is_closed() {
-            let free = IN_FLIGHT_MAX - in_flight.len();
-            if due && free > 0 {
-                let claimed = self.write(&Claim { limit: free }).await?;
-                // A full batch means that there may be more.
-                due = claimed.len() == free;
-                for (message, trace) in claimed {
-                    in_flight.spawn(Arc::clone(&self).deliver(message, trace));
+        tokio::select! {
+            result = self.relay(session) => result,
+            never = housekeeping::run(&self.unit, self.epoch, &self.metrics) => match never {},
+        }
+    }
+
+    async fn relay(self: &Arc<Self>, session: &Session) -> Result<(), Failure> {
+        let (mut queue, mut in_flight, congestion) = (DeliveryQueue::default(), JoinSet::new(), Congestion(&self.unit));
+        let (mut claimed_at, mut next_claim) = (Instant::now(), Instant::now());
+        while !session.is_closed() {
+            if Instant::now() >= next_claim {
+                claimed_at = Instant::now();
+                let claimed = self.write(&Claim).await?;
+                // A full claim means that there may be more.
+                next_claim = if claimed.len() == CLAIM_MAX { claimed_at } else { claimed_at + POLL_INTERVAL };
+                let starts: Vec<u16> = self.units.slots().values().map(|slot| slot.get()).collect();
+                for claimed in claimed {
+                    let slot = A::batch_slot(&claimed.message);
+                    // Without a slot, the hash at least spreads the messages over the lanes.
+                    let key = slot.unwrap_or_else(|| slot_of(claimed.message.to.as_bytes())).get();
+                    queue.push(Lane::new(key, &starts, slot.is_some()), claimed);
                 }
             }
-            pending.set(i64::try_from(in_flight.len()).unwrap_or_default());
-            tokio::select! {
-                Some(_) = in_flight.join_next() => {}
-                () = self.unit.wake.notified() => due = true,
-                () = tokio::time::sleep(POLL_INTERVAL) => due = true,
+            while let Some((lane, batch)) = queue.take() {
+                let (relay, ids) = (Arc::clone(self), batch.iter().map(|it| it.message.id).collect::<Vec<_>>());
+                in_flight.spawn(async move { (lane, ids, relay.deliver(lane, batch).await) });
             }
-            if last_cleanup.elapsed() > CLEANUP_INTERVAL {
-                last_cleanup = tokio::time::Instant::now();
-                self.write(&Statement(CLEAR_OUTCOMES)).await?;
-                self.write(&Statement(CLEAR_OUTBOX)).await?;
+            *lock(&congestion.0.congested) = queue.congested();
+            tokio::select! {
+                Some(finished) = in_flight.join_next() => {
+                    let (lane, ids, singles) = finished.map_err(|error| Failure::internal(format!("a delivery failed: {error}")))?;
+                    queue.finish(lane, &ids, singles);
+                }
+                () = self.unit.wake.notified() => next_claim = next_claim.min(claimed_at + CLAIM_INTERVAL),
+                () = sleep_until(next_claim) => {}
             }
         }
         Ok(())
@@ -119,48 +140,80 @@ impl<A: Application> Relay<A> {
         transaction::run(&self.unit, self.epoch, Mode::Write, &self.metrics, work).await
     }
 
-    /// One attempt: send, and settle if the outcome is known.
-    async fn deliver(self: Arc<Self>, message: Message, trace: Option<Trace>) {
-        let span = trace.map(Trace::begin);
-        let attempt = self.attempt(&message, span.as_ref()).await;
-        if let Some(span) = span {
-            let log = tracing::info_span!("message", unit = %self.unit.name());
-            log.in_scope(|| span.end(&format!("message {}", message.kind)));
-        }
-        let label = match attempt {
-            Ok(MessageOutcome::Applied | MessageOutcome::External) => "applied",
-            Ok(MessageOutcome::Rejected { .. }) => "rejected",
-            Err(error) => {
-                tracing::debug!(message = %message.id, to = message.to, %error, "delivery failed; retrying");
-                // If this also fails, the claim expires.
-                if let Err(error) = self.write(&Postpone(message.id)).await {
-                    tracing::debug!(message = %message.id, %error, "message not postponed");
-                }
-                "unknown"
+    fn count(&self, outcome: &'static str, messages: usize) {
+        let labels = DeliveryLabels { unit: self.unit.name().to_string(), outcome };
+        self.metrics.deliveries.get_or_create(&labels).inc_by(messages as u64);
+    }
+
+    /// One attempt: sends, and settles the outcomes that are known. Returns the messages that must be delivered alone.
+    async fn deliver(&self, lane: Lane, batch: Vec<Claimed>) -> Vec<Claimed> {
+        let spans: Vec<_> = batch.iter().filter_map(|it| Some((it.trace?.begin(), format!("message {}", it.message.kind)))).collect();
+        let parent = spans.first().map(|(span, _)| span.context);
+        let attempt = if lane.is_batched {
+            let body = format!("[{}]", batch.iter().map(|it| it.body.as_str()).collect::<Vec<_>>().join(","));
+            self.post::<Vec<Option<MessageOutcome>>>(&batch[0].message, body, parent).await
+        } else {
+            self.post(&batch[0].message, batch[0].body.clone(), parent).await.map(|outcome| vec![Some(outcome)])
+        };
+        let singles = match attempt {
+            Ok(outcomes) if outcomes.len() == batch.len() => self.settle(batch, outcomes).await,
+            failed => {
+                tracing::debug!(to = batch[0].message.to, error = ?failed.err(), "delivery failed; retrying");
+                self.postpone(batch.iter().map(|it| it.message.id).collect()).await;
+                Vec::new()
             }
         };
-        let labels = DeliveryLabels { unit: self.unit.name().to_string(), outcome: label };
-        self.metrics.deliveries.get_or_create(&labels).inc();
+        for (span, name) in spans {
+            tracing::info_span!("message", unit = %self.unit.name()).in_scope(|| span.end(&name));
+        }
+        singles
     }
 
-    async fn attempt(&self, message: &Message, span: Option<&Span>) -> Result<MessageOutcome, DeliveryError> {
-        let outcome = self.post(message, span).await?;
-        self.write(&Settle { app: &*self.app, message, outcome: &outcome }).await.inspect_err(|error| {
-            if matches!(error, Failure::Internal { .. } | Failure::Rejected(_)) {
-                tracing::error!(message = %message.id, error = error as &dyn std::error::Error, "cannot settle");
+    /// Settles the applied messages together, and each other outcome alone, so that one failure affects no other message.
+    async fn settle(&self, batch: Vec<Claimed>, outcomes: Vec<Option<MessageOutcome>>) -> Vec<Claimed> {
+        let (mut applied, mut others, mut singles) = (Vec::new(), Vec::new(), Vec::new());
+        for (claimed, outcome) in batch.into_iter().zip(outcomes) {
+            match outcome {
+                Some(MessageOutcome::Applied) => applied.push(claimed.message),
+                Some(outcome) => others.push((claimed.message, outcome)),
+                None => singles.push(claimed),
             }
-        })?;
-        Ok(outcome)
+        }
+        if applied.len() > 1 && self.write(&Settle { app: &*self.app, messages: &applied, outcome: &MessageOutcome::Applied }).await.is_ok() {
+            self.count("applied", applied.len());
+        } else {
+            others.extend(applied.into_iter().map(|message| (message, MessageOutcome::Applied)));
+        }
+        for (message, outcome) in others {
+            match self.write(&Settle { app: &*self.app, messages: std::slice::from_ref(&message), outcome: &outcome }).await {
+                Ok(()) => self.count(if matches!(outcome, MessageOutcome::Rejected { .. }) { "rejected" } else { "applied" }, 1),
+                Err(error) => {
+                    if matches!(error, Failure::Internal { .. } | Failure::Rejected(_)) {
+                        tracing::error!(message = %message.id, error = &error as &dyn std::error::Error, "cannot settle");
+                    }
+                    self.postpone(vec![message.id]).await;
+                }
+            }
+        }
+        singles
     }
 
-    async fn post(&self, message: &Message, span: Option<&Span>) -> Result<MessageOutcome, DeliveryError> {
-        let body = serde_json::to_vec(message)?;
-        let signature = self.units.secret().sign(&body);
-        let url = format!("{}/v1/messages/{}", self.units.mesh().trim_end_matches('/'), message.to);
+    async fn postpone(&self, ids: Vec<Uuid>) {
+        self.count("unknown", ids.len());
+        // If this also fails, the claims expire.
+        if let Err(error) = self.write(&Postpone(ids)).await {
+            tracing::debug!(%error, "messages not postponed");
+        }
+    }
+
+    /// Sends a body to the receiver of `first`.
+    async fn post<T: DeserializeOwned>(&self, first: &Message, body: String, parent: Option<Trace>) -> Result<T, DeliveryError> {
+        let signature = self.units.secret().sign(body.as_bytes());
+        let url = format!("{}/v1/messages/{}", self.units.mesh().trim_end_matches('/'), first.to);
         let request = self.http.post(url).header(CONTENT_TYPE, "application/json");
-        let mut request = request.header(HEADER_IDEMPOTENCY_KEY, message.id.to_string());
-        if let Some(span) = span {
-            request = request.header(TRACEPARENT, span.context.to_string());
+        let mut request = request.header(HEADER_IDEMPOTENCY_KEY, first.id.to_string());
+        if let Some(parent) = parent {
+            request = request.header(TRACEPARENT, parent.to_string());
         }
         let response = request.header(HEADER_SIGNATURE, signature).body(body).send().await?;
         let status = response.status();
@@ -181,47 +234,26 @@ enum DeliveryError {
     Status(StatusCode),
     #[error("invalid response body")]
     Malformed(#[from] serde_json::Error),
-    #[error(transparent)]
-    Database(#[from] Failure),
 }
 
-struct Statement(&'static str);
-
-impl TransactionBody for Statement {
-    type Output = ();
-    async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
-        tx.query(self.0, &[]).await.map(drop)
-    }
-}
-
-struct Claim {
-    limit: usize,
-}
+struct Claim;
 
 impl Claim {
-    fn message(row: &Row) -> Result<(Message, Option<Trace>), tokio_postgres::Error> {
-        let message = Message {
-            id: row.try_get(0)?,
-            to: row.try_get(1)?,
-            kind: row.try_get(2)?,
-            payload: row.try_get(3)?,
-        };
-        let trace: Option<&str> = row.try_get(4)?;
-        Ok((message, trace.and_then(|trace| trace.parse().ok())))
+    fn message(row: &Row) -> Result<Claimed, Failure> {
+        let message = Message { id: row.try_get(0)?, to: row.try_get(1)?, kind: row.try_get(2)?, payload: row.try_get(3)? };
+        let body = serde_json::to_string(&message).map_err(|error| Failure::internal(error.to_string()))?;
+        Ok(Claimed { message, body, trace: row.try_get::<_, Option<&str>>(4)?.and_then(|trace| trace.parse().ok()) })
     }
 }
 
 impl TransactionBody for Claim {
-    /// The messages with their traces.
-    type Output = Vec<(Message, Option<Trace>)>;
+    type Output = Vec<Claimed>;
     async fn run(&self, tx: &Transaction) -> Result<Self::Output, Failure> {
-        let limit = i64::try_from(self.limit).unwrap_or(i64::MAX);
-        let rows = tx.query(CLAIM, &[&limit]).await?;
-        Ok(rows.iter().map(Self::message).collect::<Result<_, _>>()?)
+        tx.query(CLAIM, &[&i64::try_from(CLAIM_MAX).unwrap_or(i64::MAX)]).await?.iter().map(Self::message).collect()
     }
 }
 
-struct Postpone(uuid::Uuid);
+struct Postpone(Vec<Uuid>);
 
 impl TransactionBody for Postpone {
     type Output = ();
@@ -230,19 +262,25 @@ impl TransactionBody for Postpone {
     }
 }
 
+/// Settles one message, or several that were applied. Those that are already settled are skipped.
 struct Settle<'a, A> {
     app: &'a A,
-    message: &'a Message,
+    messages: &'a [Message],
     outcome: &'a MessageOutcome,
 }
 
 impl<A: Application> TransactionBody for Settle<'_, A> {
     type Output = ();
     async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
-        let outcome =
-            serde_json::to_value(self.outcome).map_err(|error| Failure::internal(error.to_string()))?;
-        let first = tx.query_opt(SETTLE, &[&self.message.id, &outcome]).await?.is_some();
-        if first { self.app.settle(tx, self.message, self.outcome).await } else { Ok(()) }
+        let outcome = serde_json::to_value(self.outcome).map_err(|error| Failure::internal(error.to_string()))?;
+        let ids: Vec<Uuid> = self.messages.iter().map(|message| message.id).collect();
+        let pending = tx.query(SETTLE, &[&ids, &outcome]).await?.iter().map(|row| row.try_get(0)).collect::<Result<HashSet<Uuid>, _>>()?;
+        let messages: Vec<&Message> = self.messages.iter().filter(|message| pending.contains(&message.id)).collect();
+        match messages[..] {
+            [] => Ok(()),
+            [message] => self.app.settle(tx, message, self.outcome).await,
+            _ => self.app.settle_applied(tx, &messages).await,
+        }
     }
 }
 

@@ -120,6 +120,8 @@ impl<A: Application> Server<A> {
 struct UnitLayer {
     state: LayerState,
     permits: Semaphore,
+    /// For messages and aliases, so that an overload by clients does not stop the backlog from draining.
+    internal_permits: Semaphore,
     /// Present if the application requires tokens.
     caller: Option<CallerName>,
 }
@@ -144,7 +146,7 @@ fn router<A: Application>(
     let document = Arc::new(app.openapi());
     let stopping = Arc::clone(stopping);
     let caller = A::REQUIRES_TOKEN.then_some(A::caller as CallerName);
-    let layer = Arc::new(UnitLayer { caller, state: state.clone(), permits: Semaphore::new(REQUESTS_MAX) });
+    let layer = Arc::new(UnitLayer { caller, state: state.clone(), permits: Semaphore::new(REQUESTS_MAX), internal_permits: Semaphore::new(REQUESTS_MAX) });
     let not_allowed =
         || async { Rejection::new(Code::MethodNotAllowed, "see /openapi.json for the supported methods") };
     // Has its own limit, because these handlers may wait for unit routes of this same instance.
@@ -220,11 +222,12 @@ async fn unit_middleware(State(layer): State<Arc<UnitLayer>>, request: Request, 
         .get::<MatchedPath>()
         .is_some_and(|path| matches!(path.as_str(), MESSAGES | ALIASES));
     let caller = layer.caller.filter(|_| !is_internal);
+    let permits = if is_internal { &layer.internal_permits } else { &layer.permits };
     let serve = async |request| match enter(&layer.state, caller, request, next).await {
         Ok(response) => response,
         Err(rejection) => rejection.into_response(),
     };
-    instrumented(&layer.state.metrics, request, async |request| bounded(&layer.permits, request, serve).await)
+    instrumented(&layer.state.metrics, request, async |request| bounded(permits, request, serve).await)
         .await
 }
 

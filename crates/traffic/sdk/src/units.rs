@@ -1,6 +1,7 @@
 //! Tracks the agent's units file and maintains a connection pool per local replica.
 
 use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, RwLock};
@@ -30,12 +31,14 @@ pub struct Unit {
     pub(crate) slots_sql: String,
     /// Set when the database has refused a transaction, possibly because the entry is outdated.
     pub(crate) needs_refresh: AtomicBool,
+    /// The destination slots for which this instance's relay has a full backlog.
+    pub(crate) congested: Mutex<Vec<RangeInclusive<u16>>>,
 }
 
 impl Unit {
     fn new(entry: LocalUnit, pool: Pool, wake: Arc<Notify>, schema_error: OnceLock<String>) -> Self {
         let slots_sql = format!("'{}'", multirange(&entry.slots));
-        Self { entry, pool, wake, schema_error, slots_sql, needs_refresh: AtomicBool::new(false) }
+        Self { entry, pool, wake, schema_error, slots_sql, needs_refresh: AtomicBool::new(false), congested: Mutex::default() }
     }
 
     /// The unit's name.
@@ -56,6 +59,12 @@ impl Unit {
     /// Whether the units file names this data center as the home.
     pub(crate) fn is_at_home(&self) -> bool {
         self.entry.home
+    }
+
+    /// Whether so many messages wait for the owner of a slot that new ones should be refused. Only the instance that runs the
+    /// unit's relay knows.
+    pub fn is_congested(&self, destination: Slot) -> bool {
+        dujiang_service::lock(&self.congested).iter().any(|slots| slots.contains(&destination.get()))
     }
 
     /// True if the unit owns the slot.

@@ -4,13 +4,13 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use dujiang_bank_domain::{AccountNumber, Money};
 use dujiang_sdk::{
-    Batch, BatchPlan, BoundStatement, Failure, FencedConnection, IdempotencyRecords, Outbox, conflict_key,
+    Batch, BatchPlan, BoundStatement, Code, Failure, FencedConnection, IdempotencyRecords, Outbox, Problem, Unit, conflict_key,
 };
 use tokio_postgres::Row;
 use uuid::Uuid;
 
 use super::decide::{KeyUse, PriorPosting, decide};
-use super::instruction::{InstructionResult, PostingInstruction};
+use super::instruction::{InstructionKind, InstructionResult, PostingInstruction};
 use super::payee::PaymentQueue;
 use crate::common::rows::{currency_of, parse_account_number};
 use crate::ledger::locking::{LOCK_ACCOUNTS, LockedAccounts, TRY_LOCK_ACCOUNTS};
@@ -103,7 +103,14 @@ impl Batch for PostingEngine {
                 owner: accounts.owner(instruction.subject()),
             });
         }
-        let denied = denials(&tx, Mode::Write, &uses).await?;
+        let mut denied = denials(&tx, Mode::Write, &uses).await?;
+        for (index, instruction) in instructions.iter().enumerate() {
+            // A retry of an executed request still gets its original response.
+            if is_congested(connection.unit(), instruction) && !used_keys.contains_key(instruction.key.as_str()) {
+                let detail = "too many transfers are waiting for the payee's unit; retry later with the same key";
+                denied.entry(index).or_insert_with(|| Problem::new(Code::RateLimited, detail).with_retry_after(1));
+            }
+        }
         let decisions = decide(
             &mut accounts,
             &used_keys,
@@ -127,6 +134,10 @@ impl Batch for PostingEngine {
             .flatten()
             .collect()
     }
+}
+
+fn is_congested(unit: &Unit, instruction: &PostingInstruction) -> bool {
+    matches!(instruction.kind, InstructionKind::Transfer { to, same_unit: false, .. } if unit.is_congested(to.slot()))
 }
 
 /// Accounts that exist and could not be locked, or are fenced.

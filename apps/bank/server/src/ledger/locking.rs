@@ -61,8 +61,17 @@ impl LockedAccounts {
         rows.iter().map(LockedAccount::from_row).collect()
     }
 
-    /// Locks accounts and allocates `entries` entry numbers.
-    pub(crate) async fn lock(
+    /// Locks accounts and allocates `entries` entry numbers. Fails if one of them is fenced.
+    pub(crate) async fn lock(tx: &Transaction, numbers: &[AccountNumber], entries: usize) -> Result<(Self, PostingWriter), Failure> {
+        let locked = Self::lock_any(tx, numbers, entries).await?;
+        if locked.0.fenced().next().is_some() {
+            return Err(Failure::not_executed(Code::UnitUnavailable, "the account is being migrated"));
+        }
+        Ok(locked)
+    }
+
+    /// Like [`Self::lock`], but the caller must leave the fenced accounts unchanged.
+    pub(crate) async fn lock_any(
         tx: &Transaction,
         numbers: &[AccountNumber],
         entries: usize,
@@ -76,9 +85,6 @@ impl LockedAccounts {
             ])
             .await?;
         let (mut accounts, writer) = (Self::from_rows(&accounts)?, PostingWriter::from_rows(&writer)?);
-        if accounts.fenced().next().is_some() {
-            return Err(Failure::not_executed(Code::UnitUnavailable, "the account is being migrated"));
-        }
         accounts.read_restrictions(tx, writer.day()).await?;
         Ok((accounts, writer))
     }

@@ -265,3 +265,63 @@ async fn exactly_once_under_crashes_and_network_faults() {
     assert!(audit.count("transit_return", "completed") > 0 && audit.count("transfer_in", "completed") > 0);
     assert_eq!(audit.customers, 8_000);
 }
+
+fn credit_message(id: uuid::Uuid, to: &str, minor: i64) -> String {
+    json!({"id": id, "to": to, "kind": "credit", "payload": {"from": "x", "amount": amount(minor), "text": ""}}).to_string()
+}
+
+async fn deliver(world: &World, to: &str, key: uuid::Uuid, body: String) -> (u16, serde_json::Value) {
+    let (key, signature) = (key.to_string(), dujiang_sdk::testing::secret(world.dir.path()).sign(body.as_bytes()));
+    let headers = [("idempotency-key", key.as_str()), ("dujiang-signature", signature.as_str())];
+    let response = world.gateway.call_with("POST", &format!("/v1/messages/{to}"), &headers, Some(body)).await;
+    (response.status, response.body)
+}
+
+#[tokio::test]
+async fn batch_decides_each_message_once() {
+    let world = World::new(2).await;
+    let (other_unit, payee) = (world.account(0, 0, 0).await, world.account(1, 0, 0).await);
+    let [alone, new, missing, misrouted] = [(); 4].map(|()| uuid::Uuid::now_v7());
+    let expired = uuid::Uuid::new_v7(uuid::Timestamp::from_unix(uuid::NoContext, 1_000_000_000, 0));
+    assert_eq!(deliver(&world, &payee, alone, credit_message(alone, &payee, 1)).await.0, 200);
+    let messages = [
+        credit_message(alone, &payee, 1),
+        credit_message(new, &payee, 10),
+        credit_message(missing, &world.gateway.missing_account_of("unit-2"), 100),
+        credit_message(misrouted, &other_unit, 1_000),
+        credit_message(expired, &payee, 10_000),
+        // The same ID with other content.
+        credit_message(new, &payee, 100_000),
+    ];
+    let batch = || deliver(&world, &payee, new, format!("[{}]", messages.join(",")));
+    for (status, body) in join_all([batch(), batch(), batch()]).await {
+        let outcomes: Vec<_> = body.as_array().unwrap().iter().map(|outcome| outcome["outcome"].as_str()).collect();
+        assert_eq!((status, outcomes), (200, vec![Some("applied"), Some("applied"), Some("rejected"), None, None, None]));
+    }
+    assert_eq!(deliver(&world, &payee, new, messages[1].clone()).await.1["outcome"], "applied");
+    assert_eq!(deliver(&world, &payee, expired, messages[4].clone()).await.0, 503);
+    assert_eq!((world.balance(&payee).await, world.balance(&other_unit).await), (11, 0));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn full_backlog_refuses_only_new_transfers_to_its_destination() {
+    let world = World::new(2).await;
+    let (payer, local, remote) = (world.account(0, 1_000_000, 0).await, world.account(0, 0, 0).await, world.account(1, 0, 0).await);
+    let first = fresh_key();
+    assert_eq!(world.transfer(&first, &payer, &remote, 1).await.status, 202);
+    wait_for("the first credit", || async { (world.balance(&remote).await == 1).then_some(()) }).await;
+    world.gateway.stall_messages(true);
+    let bulk = || json!({"transfers": (0..1_000).map(|_| json!({"key": fresh_key(), "to": remote, "amount": amount(1)})).collect::<Vec<_>>()});
+    let path = format!("/v1/accounts/{payer}/bulk-transfers");
+    wait_for("the backlog to fill", || async {
+        assert_eq!(world.post(&path, &fresh_key(), bulk()).await.status, 200);
+        (world.transfer_once(&fresh_key(), &payer, &remote, 1).await.status == 429).then_some(())
+    })
+    .await;
+    assert_eq!(world.transfer_once(&first, &payer, &remote, 1).await.status, 202, "a retry is replayed");
+    assert_eq!(world.transfer_once(&fresh_key(), &payer, &local, 1).await.status, 201);
+    world.gateway.stall_messages(false);
+    let sent = 1_000_000 - 1 - world.balance(&payer).await;
+    wait_for("the backlog to drain", || async { (world.balance(&remote).await == sent).then_some(()) }).await;
+    assert_eq!(world.transfer(&fresh_key(), &payer, &remote, 1).await.status, 202);
+}

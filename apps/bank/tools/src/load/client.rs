@@ -60,7 +60,7 @@ pub trait HttpRequest: Debug + Clone + Serialize + DeserializeOwned + Send + Syn
             Some(Code::OutcomeUnknown | Code::IdempotencyInProgress | Code::Internal) => unknown(),
             // A rejected token says nothing about earlier attempts with the same key.
             _ => Outcome::Rejected {
-                transient: problem.is_not_executed() || status == 401,
+                transient: problem.is_not_executed() || matches!(status, 401 | 429),
                 code: problem.code,
             },
         }

@@ -109,12 +109,18 @@ fn check_out(ledger: &Ledger, id: Uuid, out: &Posting, legs: &Legs<'_>, violatio
     let message = ledger.messages.get(&id).map(|message| message.state.as_str());
     match (message, out.state.as_str()) {
         (Some("pending"), "in_transit") | (Some("done"), "completed" | "reversed") => {}
+        (None, "completed" | "reversed") if may_be_pruned(id) => {}
         (message, state) => {
             let message = message.unwrap_or("missing");
             let what = format!("transfer {id} is {state} and its message is {message}");
             violations.add(Rule::TransferMismatch, unit, what);
         }
     }
+}
+
+/// The SDK prunes a settled message after 30 days.
+fn may_be_pruned(id: Uuid) -> bool {
+    id.get_timestamp().is_some_and(|sent| sent.to_unix().0.cast_signed() + 29 * 86_400 < jiff::Timestamp::now().as_second())
 }
 
 /// Compares the in-transit accounts with the outstanding transfers.

@@ -10,7 +10,7 @@ CREATE TABLE dujiang_idempotency (
 );
 CREATE INDEX dujiang_idempotency_by_age ON dujiang_idempotency USING brin (created_at);
 
--- Outcomes of received messages. They never expire, because senders retry indefinitely.
+-- Outcomes of received messages.
 CREATE TABLE dujiang_inbox (
     key text PRIMARY KEY,
     request_hash bytea NOT NULL,
@@ -18,6 +18,7 @@ CREATE TABLE dujiang_inbox (
     body text NOT NULL,
     created_at timestamptz NOT NULL DEFAULT now()
 );
+CREATE INDEX dujiang_inbox_by_age ON dujiang_inbox USING brin (created_at);
 
 -- Transactional outbox of messages to other units.
 CREATE TABLE dujiang_outbox (

@@ -1,7 +1,10 @@
 //! Completes transfers between units. Both sides post through `in_transit`, so each unit's ledger always balances.
 
-use dujiang_bank_domain::Money;
-use dujiang_sdk::{Code, Failure, Message, MessageOutcome, Transaction};
+use std::collections::HashSet;
+
+use dujiang_bank_domain::{AccountNumber, Money};
+use dujiang_sdk::{Code, Failure, Message, MessageOutcome, Problem, Transaction, Unit};
+use serde::Deserialize as _;
 use uuid::Uuid;
 
 use super::returns;
@@ -17,6 +20,9 @@ use crate::ledger::writer::{Leg, NewPosting};
 const OUTGOING: &str = "
     SELECT state FROM postings WHERE posting = $1 AND kind = 'transfer_out' FOR NO KEY UPDATE";
 const COMPLETE: &str = "UPDATE postings SET state = 'completed' WHERE posting = $1";
+const COMPLETE_ALL: &str = "
+    UPDATE postings SET state = 'completed'
+    WHERE posting = ANY(ARRAY(SELECT unnest($1::uuid[]))) AND kind = 'transfer_out' AND state = 'in_transit' RETURNING 1";
 const REVERSE: &str = "UPDATE postings SET state = 'reversed', reason = $2 WHERE posting = $1";
 
 /// In the payee's unit: credits a cross-unit transfer.
@@ -28,16 +34,57 @@ pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), F
     let credit: CreditMessage = serde_json::from_value(message.payload.clone())
         .map_err(|error| Failure::not_executed(Code::UnitUnavailable, error.to_string()))?;
     let number = input::account(&message.to).map_err(Failure::Rejected)?;
-    let amount = credit.amount;
     let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[number], 2).await?;
     read_conditions(tx, &mut accounts, &mut writer, 0).await?;
-    let account = accounts.get(number).map_err(Failure::Rejected)?;
-    account.require_currency(amount.currency).map_err(Failure::Rejected)?;
-    let leg = account.credit(amount.minor).map_err(Failure::Rejected)?;
-    let draft =
-        NewPosting::new(Uuid::now_v7(), PostingKind::TransferIn, &number.to_string(), amount, &credit.text);
-    let legs = vec![Leg::internal(IN_TRANSIT, Money::new(-amount.minor, amount.currency)), leg];
-    writer.post(tx, vec![NewPosting { peer: Some(message.id), legs, ..draft }]).await
+    let posting = arrival(&mut accounts, message.id, number, &credit).map_err(Failure::Rejected)?;
+    writer.post(tx, vec![posting]).await
+}
+
+fn arrival(accounts: &mut LockedAccounts, id: Uuid, to: AccountNumber, credit: &CreditMessage) -> Result<NewPosting, Problem> {
+    let (account, amount) = (accounts.get(to)?, credit.amount);
+    account.require_currency(amount.currency)?;
+    let legs = vec![Leg::internal(IN_TRANSIT, Money::new(-amount.minor, amount.currency)), account.credit(amount.minor)?];
+    let draft = NewPosting::new(Uuid::now_v7(), PostingKind::TransferIn, &to.to_string(), amount, &credit.text);
+    Ok(NewPosting { peer: Some(id), legs, ..draft })
+}
+
+/// The account that a message credits, unless it is of another kind or names a legacy number.
+pub(crate) fn payee(message: &Message) -> Option<AccountNumber> {
+    message.to.parse().ok().filter(|_| message.kind == CREDIT_MESSAGE)
+}
+
+/// In the payees' unit: credits many transfers with one lock statement and one write.
+pub(crate) async fn receive_batch(tx: &Transaction, unit: &Unit, messages: &[&Message]) -> Result<Vec<Option<MessageOutcome>>, Failure> {
+    let parse = |message: &&Message| {
+        let to = payee(message).filter(|to| unit.owns(to.slot()))?;
+        Some((message.id, to, CreditMessage::deserialize(&message.payload).ok()?))
+    };
+    let credits: Vec<_> = messages.iter().map(parse).collect();
+    let numbers: Vec<AccountNumber> = credits.iter().flatten().map(|(_, to, _)| *to).collect();
+    let (mut accounts, mut writer) = LockedAccounts::lock_any(tx, &numbers, 2 * numbers.len()).await?;
+    read_conditions(tx, &mut accounts, &mut writer, 0).await?;
+    let (fenced, mut postings) = (accounts.fenced().collect::<HashSet<_>>(), Vec::with_capacity(numbers.len()));
+    let decide = |credit: Option<_>| {
+        let (id, to, credit) = credit.filter(|(_, to, _)| !fenced.contains(to))?;
+        Some(match arrival(&mut accounts, id, to, &credit) {
+            Ok(posting) => {
+                postings.push(posting);
+                MessageOutcome::Applied
+            }
+            Err(problem) => MessageOutcome::Rejected { code: problem.code, detail: problem.detail },
+        })
+    };
+    let outcomes = credits.into_iter().map(decide).collect();
+    if !postings.is_empty() {
+        writer.post(tx, postings).await?;
+    }
+    Ok(outcomes)
+}
+
+/// In the payers' unit: completes transfers that were credited.
+pub(crate) async fn complete(tx: &Transaction, messages: &[&Message]) -> Result<(), Failure> {
+    let ids: Vec<Uuid> = messages.iter().map(|message| message.id).collect();
+    if tx.query(COMPLETE_ALL, &[&ids]).await?.len() == ids.len() { Ok(()) } else { Err(Failure::internal("a message is settled twice")) }
 }
 
 /// In the payer's unit: completes or returns the transfer.

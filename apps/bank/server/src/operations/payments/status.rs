@@ -33,7 +33,7 @@ pub(crate) fn awaiting_approval(path: &str) -> Outcome {
 
 /// True if the instruction may still execute: its outcome is unknown or the failure is retryable.
 fn is_undecided(problem: &Problem) -> bool {
-    let unknown = [Code::OutcomeUnknown, Code::IdempotencyInProgress, Code::Internal];
+    let unknown = [Code::OutcomeUnknown, Code::IdempotencyInProgress, Code::Internal, Code::RateLimited];
     problem.is_not_executed() || problem.platform_code().is_some_and(|code| unknown.contains(&code))
 }
 

@@ -37,6 +37,8 @@ struct Shared {
     faults: RwLock<Faults>,
     count: AtomicU32,
     messages: AtomicU32,
+    /// While true, messages wait in the gateway.
+    is_stalled: tokio::sync::watch::Sender<bool>,
 }
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -139,6 +141,10 @@ impl Gateway {
 
     pub(crate) fn set_faults(&self, faults: Faults) {
         *self.shared.faults.write().unwrap() = faults;
+    }
+
+    pub(crate) fn stall_messages(&self, is_stalled: bool) {
+        self.shared.is_stalled.send_replace(is_stalled);
     }
 
     /// Number of cross-unit messages received.
@@ -265,6 +271,7 @@ async fn forward(State((shared, http)): State<(Arc<Shared>, reqwest::Client)>, r
     let faults = *shared.faults.read().unwrap();
     let draw = if path.starts_with("/v1/messages/") {
         shared.messages.fetch_add(1, Ordering::Relaxed);
+        drop(shared.is_stalled.subscribe().wait_for(|is_stalled| !is_stalled).await);
         // Deterministic, evenly distributed sampling.
         shared.count.fetch_add(1, Ordering::Relaxed) * 37 % 100
     } else {
