@@ -134,7 +134,12 @@ impl Application for Bank {
         cross_unit::payee(message).map(AccountNumber::slot)
     }
 
-    async fn receive_batch(&self, tx: &Transaction, unit: &Unit, messages: &[&Message]) -> Result<Vec<Option<MessageOutcome>>, Failure> {
+    async fn receive_batch(
+        &self,
+        tx: &Transaction,
+        unit: &Unit,
+        messages: &[&Message],
+    ) -> Result<Vec<Option<MessageOutcome>>, Failure> {
         cross_unit::receive_batch(tx, unit, messages).await
     }
 

@@ -84,7 +84,11 @@ pub trait Application: Send + Sync + 'static {
     }
 
     /// Like [`Application::settle`], for messages of a batch that were all applied.
-    fn settle_applied(&self, tx: &Transaction, messages: &[&Message]) -> impl Future<Output = Result<(), Failure>> + Send {
+    fn settle_applied(
+        &self,
+        tx: &Transaction,
+        messages: &[&Message],
+    ) -> impl Future<Output = Result<(), Failure>> + Send {
         async move {
             for message in messages {
                 self.settle(tx, message, &MessageOutcome::Applied).await?;

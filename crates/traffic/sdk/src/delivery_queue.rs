@@ -67,13 +67,19 @@ impl DeliveryQueue {
 
     /// The oldest messages of a lane that has room for another request.
     pub(crate) fn take(&mut self) -> Option<(Lane, Vec<Claimed>)> {
-        let has_room = |lane: &Lane, state: &LaneState| state.in_flight < if lane.is_batched { BATCHES_MAX } else { SINGLES_MAX };
-        let (lane, state) = self.lanes.iter_mut().find(|(lane, state)| !state.waiting.is_empty() && has_room(lane, state))?;
+        let has_room = |lane: &Lane, state: &LaneState| {
+            state.in_flight < if lane.is_batched { BATCHES_MAX } else { SINGLES_MAX }
+        };
+        let (lane, state) =
+            self.lanes.iter_mut().find(|(lane, state)| !state.waiting.is_empty() && has_room(lane, state))?;
         let mut bytes = 0;
-        let fitting = state.waiting.iter().take(if lane.is_batched { BATCH_MESSAGES_MAX } else { 1 }).take_while(|claimed| {
-            bytes += claimed.body.len();
-            bytes <= BATCH_BYTES_MAX
-        });
+        let fitting =
+            state.waiting.iter().take(if lane.is_batched { BATCH_MESSAGES_MAX } else { 1 }).take_while(
+                |claimed| {
+                    bytes += claimed.body.len();
+                    bytes <= BATCH_BYTES_MAX
+                },
+            );
         let count = fitting.count().max(1);
         state.in_flight += 1;
         Some((*lane, state.waiting.drain(..count).collect()))
@@ -104,13 +110,19 @@ mod tests {
     const STARTS: [u16; 3] = [200, 0, 100];
 
     fn claimed(id: usize) -> Claimed {
-        let message = Message { id: Uuid::from_u128(id as u128), to: String::new(), kind: String::new(), payload: ().into() };
+        let message = Message {
+            id: Uuid::from_u128(id as u128),
+            to: String::new(),
+            kind: String::new(),
+            payload: ().into(),
+        };
         Claimed { message, body: "{}".to_owned(), trace: None }
     }
 
     #[test]
     fn dead_destination_is_bounded_and_delays_no_other() {
-        let (mut queue, dead, live) = (DeliveryQueue::default(), Lane::new(199, &STARTS, true), Lane::new(200, &STARTS, true));
+        let (mut queue, dead, live) =
+            (DeliveryQueue::default(), Lane::new(199, &STARTS, true), Lane::new(200, &STARTS, true));
         (0..3 * BACKLOG_MAX).for_each(|id| queue.push(dead, claimed(id)));
         assert_eq!(queue.ids.len(), 2 * BACKLOG_MAX);
         let sizes: Vec<usize> = std::iter::from_fn(|| queue.take()).map(|(_, batch)| batch.len()).collect();
@@ -123,13 +135,16 @@ mod tests {
     #[test]
     fn message_is_queued_once_and_falls_back_to_single_delivery() {
         let (mut queue, lane) = (DeliveryQueue::default(), Lane::new(5, &STARTS, true));
-        [1, 2, 1].into_iter().for_each(|id| queue.push(lane, claimed(id)));
+        for id in [1, 2, 1] {
+            queue.push(lane, claimed(id));
+        }
         let (_, batch) = queue.take().unwrap();
         let ids: Vec<Uuid> = batch.iter().map(|it| it.message.id).collect();
         queue.push(lane, claimed(2));
         assert!(ids.len() == 2 && queue.take().is_none());
         queue.finish(lane, &ids, batch);
-        let singles: Vec<_> = std::iter::from_fn(|| queue.take()).map(|(lane, batch)| (lane.is_batched, batch.len())).collect();
+        let singles: Vec<_> =
+            std::iter::from_fn(|| queue.take()).map(|(lane, batch)| (lane.is_batched, batch.len())).collect();
         assert_eq!(singles, [(false, 1); 2]);
     }
 }

@@ -56,7 +56,9 @@ pub(crate) async fn run(unit: &Unit, epoch: Epoch, metrics: &Metrics) -> Infalli
     let gauges = Gauges(metrics, UnitLabels { unit: unit.name().to_string() });
     let measure = async {
         loop {
-            if let Ok([row]) = transaction::run(unit, epoch, Mode::Read, metrics, &Statement(BACKLOG)).await.as_deref() {
+            if let Ok([row]) =
+                transaction::run(unit, epoch, Mode::Read, metrics, &Statement(BACKLOG)).await.as_deref()
+            {
                 metrics.backlog.get_or_create(&gauges.1).set(row.try_get(0).unwrap_or_default());
                 metrics.backlog_age.get_or_create(&gauges.1).set(row.try_get(1).unwrap_or_default());
             }
@@ -66,7 +68,10 @@ pub(crate) async fn run(unit: &Unit, epoch: Epoch, metrics: &Metrics) -> Infalli
     let prune = async {
         loop {
             for sql in PRUNE {
-                while transaction::run(unit, epoch, Mode::Write, metrics, &Statement(sql)).await.is_ok_and(|rows| !rows.is_empty()) {
+                while transaction::run(unit, epoch, Mode::Write, metrics, &Statement(sql))
+                    .await
+                    .is_ok_and(|rows| !rows.is_empty())
+                {
                     tokio::time::sleep(PRUNE_PAUSE).await;
                 }
             }

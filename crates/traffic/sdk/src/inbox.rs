@@ -23,7 +23,8 @@ use crate::transaction::{Transaction, TransactionBody};
 use crate::units::Unit;
 
 /// The subquery hides the array's length from the planner, so one generic plan serves all batch sizes.
-const FIND_ALL: &str = "SELECT key, request_hash, body FROM dujiang_inbox WHERE key = ANY(ARRAY(SELECT unnest($1::text[])))";
+const FIND_ALL: &str =
+    "SELECT key, request_hash, body FROM dujiang_inbox WHERE key = ANY(ARRAY(SELECT unnest($1::text[])))";
 const INSERT_ALL: &str = "
     INSERT INTO dujiang_inbox (key, request_hash, body, status) SELECT *, 200 FROM unnest($1::text[], $2::bytea[], $3::text[])";
 
@@ -37,7 +38,10 @@ impl<A: Application> TransactionBody for Receive<'_, A> {
     type Output = StoredResponse;
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
         if self.message.is_expired() {
-            return Err(Failure::not_executed(Code::UnitUnavailable, "the message is older than the inbox's records"));
+            return Err(Failure::not_executed(
+                Code::UnitUnavailable,
+                "the message is older than the inbox's records",
+            ));
         }
         self.app.receive(tx, self.unit, self.message).await?;
         StoredResponse::json(StatusCode::OK, &MessageOutcome::Applied)
@@ -56,7 +60,8 @@ struct ReceiveBatch<'a, A> {
 impl<A: Application> TransactionBody for ReceiveBatch<'_, A> {
     type Output = Vec<Option<MessageOutcome>>;
     async fn run(&self, tx: &Transaction) -> Result<Self::Output, Failure> {
-        let malformed = |error: serde_json::Error| Failure::internal(format!("malformed message outcome: {error}"));
+        let malformed =
+            |error: serde_json::Error| Failure::internal(format!("malformed message outcome: {error}"));
         let keys: Vec<&str> = self.messages.iter().map(|(key, _)| key.as_str()).collect();
         let rows = tx.query(FIND_ALL, &[&keys]).await?;
         let stored = rows.iter().map(|row| Ok((row.try_get(0)?, (row.try_get(1)?, row.try_get(2)?))));
@@ -64,7 +69,9 @@ impl<A: Application> TransactionBody for ReceiveBatch<'_, A> {
         let (mut outcomes, mut new, mut seen) = (vec![None; keys.len()], Vec::new(), HashSet::new());
         for (index, (key, message)) in self.messages.iter().enumerate() {
             match stored.get(key.as_str()) {
-                Some((hash, body)) if *hash == key.hash() => outcomes[index] = Some(serde_json::from_str(body).map_err(malformed)?),
+                Some((hash, body)) if *hash == key.hash() => {
+                    outcomes[index] = Some(serde_json::from_str(body).map_err(malformed)?);
+                }
                 None if !message.is_expired() && seen.insert(message.id) => new.push(index),
                 _ => {}
             }
@@ -75,14 +82,20 @@ impl<A: Application> TransactionBody for ReceiveBatch<'_, A> {
             return Err(Failure::internal("a batch must return one outcome per message"));
         }
         let (mut names, mut hashes, mut bodies) = (Vec::new(), Vec::new(), Vec::new());
-        for (index, outcome) in new.into_iter().zip(decided).filter_map(|(index, outcome)| Some((index, outcome?))) {
+        for (index, outcome) in
+            new.into_iter().zip(decided).filter_map(|(index, outcome)| Some((index, outcome?)))
+        {
             names.push(keys[index]);
             hashes.push(self.messages[index].0.hash());
             bodies.push(serde_json::to_string(&outcome).map_err(malformed)?);
             outcomes[index] = Some(outcome);
         }
         // A replay, too, must wait for the sync set.
-        let record = if names.is_empty() { BoundStatement::new(FORCE_COMMIT_RECORD, &[]) } else { BoundStatement::new(INSERT_ALL, &[&names, &hashes, &bodies]) };
+        let record = if names.is_empty() {
+            BoundStatement::new(FORCE_COMMIT_RECORD, &[])
+        } else {
+            BoundStatement::new(INSERT_ALL, &[&names, &hashes, &bodies])
+        };
         tx.write_all(&[record]).await?;
         Ok(outcomes)
     }
@@ -93,16 +106,26 @@ fn invalid(error: impl std::fmt::Display) -> Rejection {
 }
 
 /// Each element has the bytes, and thus the fingerprint, that the message has when it is delivered alone.
-async fn receive_batch<A: Application>(app: &A, context: &UnitContext, bytes: &[u8]) -> Result<Reply, Rejection> {
+async fn receive_batch<A: Application>(
+    app: &A,
+    context: &UnitContext,
+    bytes: &[u8],
+) -> Result<Reply, Rejection> {
     let parse = |element: &RawValue| {
         let message: Message = serde_json::from_str(element.get()).map_err(invalid)?;
         Ok::<_, Rejection>((RequestKey::new(message.id.to_string(), &[element.get().as_bytes()]), message))
     };
     let elements: Vec<&RawValue> = serde_json::from_slice(bytes).map_err(invalid)?;
-    let work = ReceiveBatch { app, unit: context.unit(), messages: elements.into_iter().map(parse).collect::<Result<_, _>>()? };
+    let work = ReceiveBatch {
+        app,
+        unit: context.unit(),
+        messages: elements.into_iter().map(parse).collect::<Result<_, _>>()?,
+    };
     let outcomes = match context.write(&work).await {
         // One message is the cause, and delivering them alone isolates it.
-        Err(Failure::Internal { .. } | Failure::Rejected(_) | Failure::Conflict(_) | Failure::LockTimeout(_)) => vec![None; work.messages.len()],
+        Err(
+            Failure::Internal { .. } | Failure::Rejected(_) | Failure::Conflict(_) | Failure::LockTimeout(_),
+        ) => vec![None; work.messages.len()],
         result => result?,
     };
     Ok(Reply { outcome: StoredResponse::json(StatusCode::OK, &outcomes)?, replayed: false })

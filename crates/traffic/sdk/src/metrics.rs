@@ -67,9 +67,25 @@ impl Metrics {
         registry.register("replays", "Idempotent writes replayed", replays.clone());
         registry.register("deliveries", "Messages to other units by outcome", deliveries.clone());
         registry.register("message_backlog", "Messages whose outcome is open", backlog.clone());
-        registry.register_with_unit("message_backlog_age", "Age of the oldest such message", Unit::Seconds, backlog_age.clone());
+        registry.register_with_unit(
+            "message_backlog_age",
+            "Age of the oldest such message",
+            Unit::Seconds,
+            backlog_age.clone(),
+        );
         register_application(&mut registry);
-        Self { registry, requests, seconds, batches, retries, unknown, replays, deliveries, backlog, backlog_age }
+        Self {
+            registry,
+            requests,
+            seconds,
+            batches,
+            retries,
+            unknown,
+            replays,
+            deliveries,
+            backlog,
+            backlog_age,
+        }
     }
 
     /// Encodes the metrics in the OpenMetrics text format.

@@ -103,7 +103,8 @@ impl<A: Application> Relay<A> {
     }
 
     async fn relay(self: &Arc<Self>, session: &Session) -> Result<(), Failure> {
-        let (mut queue, mut in_flight, congestion) = (DeliveryQueue::default(), JoinSet::new(), Congestion(&self.unit));
+        let (mut queue, mut in_flight, congestion) =
+            (DeliveryQueue::default(), JoinSet::new(), Congestion(&self.unit));
         let (mut claimed_at, mut next_claim) = (Instant::now(), Instant::now());
         while !session.is_closed() {
             if Instant::now() >= next_claim {
@@ -120,7 +121,8 @@ impl<A: Application> Relay<A> {
                 }
             }
             while let Some((lane, batch)) = queue.take() {
-                let (relay, ids) = (Arc::clone(self), batch.iter().map(|it| it.message.id).collect::<Vec<_>>());
+                let (relay, ids) =
+                    (Arc::clone(self), batch.iter().map(|it| it.message.id).collect::<Vec<_>>());
                 in_flight.spawn(async move { (lane, ids, relay.deliver(lane, batch).await) });
             }
             *lock(&congestion.0.congested) = queue.congested();
@@ -147,13 +149,18 @@ impl<A: Application> Relay<A> {
 
     /// One attempt: sends, and settles the outcomes that are known. Returns the messages that must be delivered alone.
     async fn deliver(&self, lane: Lane, batch: Vec<Claimed>) -> Vec<Claimed> {
-        let spans: Vec<_> = batch.iter().filter_map(|it| Some((it.trace?.begin(), format!("message {}", it.message.kind)))).collect();
+        let spans: Vec<_> = batch
+            .iter()
+            .filter_map(|it| Some((it.trace?.begin(), format!("message {}", it.message.kind))))
+            .collect();
         let parent = spans.first().map(|(span, _)| span.context);
         let attempt = if lane.is_batched {
             let body = format!("[{}]", batch.iter().map(|it| it.body.as_str()).collect::<Vec<_>>().join(","));
             self.post::<Vec<Option<MessageOutcome>>>(&batch[0].message, body, parent).await
         } else {
-            self.post(&batch[0].message, batch[0].body.clone(), parent).await.map(|outcome| vec![Some(outcome)])
+            self.post(&batch[0].message, batch[0].body.clone(), parent)
+                .await
+                .map(|outcome| vec![Some(outcome)])
         };
         let singles = match attempt {
             Ok(outcomes) if outcomes.len() == batch.len() => self.settle(batch, outcomes).await,
@@ -179,14 +186,29 @@ impl<A: Application> Relay<A> {
                 None => singles.push(claimed),
             }
         }
-        if applied.len() > 1 && self.write(&Settle { app: &*self.app, messages: &applied, outcome: &MessageOutcome::Applied }).await.is_ok() {
+        if applied.len() > 1
+            && self
+                .write(&Settle { app: &*self.app, messages: &applied, outcome: &MessageOutcome::Applied })
+                .await
+                .is_ok()
+        {
             self.count("applied", applied.len());
         } else {
             others.extend(applied.into_iter().map(|message| (message, MessageOutcome::Applied)));
         }
         for (message, outcome) in others {
-            match self.write(&Settle { app: &*self.app, messages: std::slice::from_ref(&message), outcome: &outcome }).await {
-                Ok(()) => self.count(if matches!(outcome, MessageOutcome::Rejected { .. }) { "rejected" } else { "applied" }, 1),
+            match self
+                .write(&Settle {
+                    app: &*self.app,
+                    messages: std::slice::from_ref(&message),
+                    outcome: &outcome,
+                })
+                .await
+            {
+                Ok(()) => self.count(
+                    if matches!(outcome, MessageOutcome::Rejected { .. }) { "rejected" } else { "applied" },
+                    1,
+                ),
                 Err(error) => {
                     if matches!(error, Failure::Internal { .. } | Failure::Rejected(_)) {
                         tracing::error!(message = %message.id, error = &error as &dyn std::error::Error, "cannot settle");
@@ -207,7 +229,12 @@ impl<A: Application> Relay<A> {
     }
 
     /// Sends a body to the receiver of `first`.
-    async fn post<T: DeserializeOwned>(&self, first: &Message, body: String, parent: Option<Trace>) -> Result<T, DeliveryError> {
+    async fn post<T: DeserializeOwned>(
+        &self,
+        first: &Message,
+        body: String,
+        parent: Option<Trace>,
+    ) -> Result<T, DeliveryError> {
         let signature = self.units.secret().sign(body.as_bytes());
         let url = format!("{}/v1/messages/{}", self.units.mesh().trim_end_matches('/'), first.to);
         let request = self.http.post(url).header(CONTENT_TYPE, "application/json");
@@ -240,16 +267,29 @@ struct Claim;
 
 impl Claim {
     fn message(row: &Row) -> Result<Claimed, Failure> {
-        let message = Message { id: row.try_get(0)?, to: row.try_get(1)?, kind: row.try_get(2)?, payload: row.try_get(3)? };
+        let message = Message {
+            id: row.try_get(0)?,
+            to: row.try_get(1)?,
+            kind: row.try_get(2)?,
+            payload: row.try_get(3)?,
+        };
         let body = serde_json::to_string(&message).map_err(|error| Failure::internal(error.to_string()))?;
-        Ok(Claimed { message, body, trace: row.try_get::<_, Option<&str>>(4)?.and_then(|trace| trace.parse().ok()) })
+        Ok(Claimed {
+            message,
+            body,
+            trace: row.try_get::<_, Option<&str>>(4)?.and_then(|trace| trace.parse().ok()),
+        })
     }
 }
 
 impl TransactionBody for Claim {
     type Output = Vec<Claimed>;
     async fn run(&self, tx: &Transaction) -> Result<Self::Output, Failure> {
-        tx.query(CLAIM, &[&i64::try_from(CLAIM_MAX).unwrap_or(i64::MAX)]).await?.iter().map(Self::message).collect()
+        tx.query(CLAIM, &[&i64::try_from(CLAIM_MAX).unwrap_or(i64::MAX)])
+            .await?
+            .iter()
+            .map(Self::message)
+            .collect()
     }
 }
 
@@ -272,10 +312,17 @@ struct Settle<'a, A> {
 impl<A: Application> TransactionBody for Settle<'_, A> {
     type Output = ();
     async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
-        let outcome = serde_json::to_value(self.outcome).map_err(|error| Failure::internal(error.to_string()))?;
+        let outcome =
+            serde_json::to_value(self.outcome).map_err(|error| Failure::internal(error.to_string()))?;
         let ids: Vec<Uuid> = self.messages.iter().map(|message| message.id).collect();
-        let pending = tx.query(SETTLE, &[&ids, &outcome]).await?.iter().map(|row| row.try_get(0)).collect::<Result<HashSet<Uuid>, _>>()?;
-        let messages: Vec<&Message> = self.messages.iter().filter(|message| pending.contains(&message.id)).collect();
+        let pending = tx
+            .query(SETTLE, &[&ids, &outcome])
+            .await?
+            .iter()
+            .map(|row| row.try_get(0))
+            .collect::<Result<HashSet<Uuid>, _>>()?;
+        let messages: Vec<&Message> =
+            self.messages.iter().filter(|message| pending.contains(&message.id)).collect();
         match messages[..] {
             [] => Ok(()),
             [message] => self.app.settle(tx, message, self.outcome).await,

@@ -146,7 +146,12 @@ fn router<A: Application>(
     let document = Arc::new(app.openapi());
     let stopping = Arc::clone(stopping);
     let caller = A::REQUIRES_TOKEN.then_some(A::caller as CallerName);
-    let layer = Arc::new(UnitLayer { caller, state: state.clone(), permits: Semaphore::new(REQUESTS_MAX), internal_permits: Semaphore::new(REQUESTS_MAX) });
+    let layer = Arc::new(UnitLayer {
+        caller,
+        state: state.clone(),
+        permits: Semaphore::new(REQUESTS_MAX),
+        internal_permits: Semaphore::new(REQUESTS_MAX),
+    });
     let not_allowed =
         || async { Rejection::new(Code::MethodNotAllowed, "see /openapi.json for the supported methods") };
     // Has its own limit, because these handlers may wait for unit routes of this same instance.
@@ -227,8 +232,7 @@ async fn unit_middleware(State(layer): State<Arc<UnitLayer>>, request: Request, 
         Ok(response) => response,
         Err(rejection) => rejection.into_response(),
     };
-    instrumented(&layer.state.metrics, request, async |request| bounded(permits, request, serve).await)
-        .await
+    instrumented(&layer.state.metrics, request, async |request| bounded(permits, request, serve).await).await
 }
 
 /// Records metrics and converts a panic into a 500 response.

@@ -38,7 +38,15 @@ pub struct Unit {
 impl Unit {
     fn new(entry: LocalUnit, pool: Pool, wake: Arc<Notify>, schema_error: OnceLock<String>) -> Self {
         let slots_sql = format!("'{}'", multirange(&entry.slots));
-        Self { entry, pool, wake, schema_error, slots_sql, needs_refresh: AtomicBool::new(false), congested: Mutex::default() }
+        Self {
+            entry,
+            pool,
+            wake,
+            schema_error,
+            slots_sql,
+            needs_refresh: AtomicBool::new(false),
+            congested: Mutex::default(),
+        }
     }
 
     /// The unit's name.

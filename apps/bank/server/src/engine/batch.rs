@@ -4,7 +4,8 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use dujiang_bank_domain::{AccountNumber, Money};
 use dujiang_sdk::{
-    Batch, BatchPlan, BoundStatement, Code, Failure, FencedConnection, IdempotencyRecords, Outbox, Problem, Unit, conflict_key,
+    Batch, BatchPlan, BoundStatement, Code, Failure, FencedConnection, IdempotencyRecords, Outbox, Problem,
+    Unit, conflict_key,
 };
 use tokio_postgres::Row;
 use uuid::Uuid;
@@ -106,9 +107,14 @@ impl Batch for PostingEngine {
         let mut denied = denials(&tx, Mode::Write, &uses).await?;
         for (index, instruction) in instructions.iter().enumerate() {
             // A retry of an executed request still gets its original response.
-            if is_congested(connection.unit(), instruction) && !used_keys.contains_key(instruction.key.as_str()) {
-                let detail = "too many transfers are waiting for the payee's unit; retry later with the same key";
-                denied.entry(index).or_insert_with(|| Problem::new(Code::RateLimited, detail).with_retry_after(1));
+            if is_congested(connection.unit(), instruction)
+                && !used_keys.contains_key(instruction.key.as_str())
+            {
+                let detail =
+                    "too many transfers are waiting for the payee's unit; retry later with the same key";
+                denied
+                    .entry(index)
+                    .or_insert_with(|| Problem::new(Code::RateLimited, detail).with_retry_after(1));
             }
         }
         let decisions = decide(

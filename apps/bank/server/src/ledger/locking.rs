@@ -62,7 +62,11 @@ impl LockedAccounts {
     }
 
     /// Locks accounts and allocates `entries` entry numbers. Fails if one of them is fenced.
-    pub(crate) async fn lock(tx: &Transaction, numbers: &[AccountNumber], entries: usize) -> Result<(Self, PostingWriter), Failure> {
+    pub(crate) async fn lock(
+        tx: &Transaction,
+        numbers: &[AccountNumber],
+        entries: usize,
+    ) -> Result<(Self, PostingWriter), Failure> {
         let locked = Self::lock_any(tx, numbers, entries).await?;
         if locked.0.fenced().next().is_some() {
             return Err(Failure::not_executed(Code::UnitUnavailable, "the account is being migrated"));

@@ -271,7 +271,8 @@ fn credit_message(id: uuid::Uuid, to: &str, minor: i64) -> String {
 }
 
 async fn deliver(world: &World, to: &str, key: uuid::Uuid, body: String) -> (u16, serde_json::Value) {
-    let (key, signature) = (key.to_string(), dujiang_sdk::testing::secret(world.dir.path()).sign(body.as_bytes()));
+    let (key, signature) =
+        (key.to_string(), dujiang_sdk::testing::secret(world.dir.path()).sign(body.as_bytes()));
     let headers = [("idempotency-key", key.as_str()), ("dujiang-signature", signature.as_str())];
     let response = world.gateway.call_with("POST", &format!("/v1/messages/{to}"), &headers, Some(body)).await;
     (response.status, response.body)
@@ -295,8 +296,12 @@ async fn batch_decides_each_message_once() {
     ];
     let batch = || deliver(&world, &payee, new, format!("[{}]", messages.join(",")));
     for (status, body) in join_all([batch(), batch(), batch()]).await {
-        let outcomes: Vec<_> = body.as_array().unwrap().iter().map(|outcome| outcome["outcome"].as_str()).collect();
-        assert_eq!((status, outcomes), (200, vec![Some("applied"), Some("applied"), Some("rejected"), None, None, None]));
+        let outcomes: Vec<_> =
+            body.as_array().unwrap().iter().map(|outcome| outcome["outcome"].as_str()).collect();
+        assert_eq!(
+            (status, outcomes),
+            (200, vec![Some("applied"), Some("applied"), Some("rejected"), None, None, None])
+        );
     }
     assert_eq!(deliver(&world, &payee, new, messages[1].clone()).await.1["outcome"], "applied");
     assert_eq!(deliver(&world, &payee, expired, messages[4].clone()).await.0, 503);
@@ -306,7 +311,8 @@ async fn batch_decides_each_message_once() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn full_backlog_refuses_only_new_transfers_to_its_destination() {
     let world = World::new(2).await;
-    let (payer, local, remote) = (world.account(0, 1_000_000, 0).await, world.account(0, 0, 0).await, world.account(1, 0, 0).await);
+    let (payer, local, remote) =
+        (world.account(0, 1_000_000, 0).await, world.account(0, 0, 0).await, world.account(1, 0, 0).await);
     let first = fresh_key();
     assert_eq!(world.transfer(&first, &payer, &remote, 1).await.status, 202);
     wait_for("the first credit", || async { (world.balance(&remote).await == 1).then_some(()) }).await;

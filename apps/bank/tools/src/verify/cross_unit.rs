@@ -120,7 +120,8 @@ fn check_out(ledger: &Ledger, id: Uuid, out: &Posting, legs: &Legs<'_>, violatio
 
 /// The SDK prunes a settled message after 30 days.
 fn may_be_pruned(id: Uuid) -> bool {
-    id.get_timestamp().is_some_and(|sent| sent.to_unix().0.cast_signed() + 29 * 86_400 < jiff::Timestamp::now().as_second())
+    id.get_timestamp()
+        .is_some_and(|sent| sent.to_unix().0.cast_signed() + 29 * 86_400 < jiff::Timestamp::now().as_second())
 }
 
 /// Compares the in-transit accounts with the outstanding transfers.

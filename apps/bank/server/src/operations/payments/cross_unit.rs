@@ -40,11 +40,20 @@ pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), F
     writer.post(tx, vec![posting]).await
 }
 
-fn arrival(accounts: &mut LockedAccounts, id: Uuid, to: AccountNumber, credit: &CreditMessage) -> Result<NewPosting, Problem> {
+fn arrival(
+    accounts: &mut LockedAccounts,
+    id: Uuid,
+    to: AccountNumber,
+    credit: &CreditMessage,
+) -> Result<NewPosting, Problem> {
     let (account, amount) = (accounts.get(to)?, credit.amount);
     account.require_currency(amount.currency)?;
-    let legs = vec![Leg::internal(IN_TRANSIT, Money::new(-amount.minor, amount.currency)), account.credit(amount.minor)?];
-    let draft = NewPosting::new(Uuid::now_v7(), PostingKind::TransferIn, &to.to_string(), amount, &credit.text);
+    let legs = vec![
+        Leg::internal(IN_TRANSIT, Money::new(-amount.minor, amount.currency)),
+        account.credit(amount.minor)?,
+    ];
+    let draft =
+        NewPosting::new(Uuid::now_v7(), PostingKind::TransferIn, &to.to_string(), amount, &credit.text);
     Ok(NewPosting { peer: Some(id), legs, ..draft })
 }
 
@@ -54,7 +63,11 @@ pub(crate) fn payee(message: &Message) -> Option<AccountNumber> {
 }
 
 /// In the payees' unit: credits many transfers with one lock statement and one write.
-pub(crate) async fn receive_batch(tx: &Transaction, unit: &Unit, messages: &[&Message]) -> Result<Vec<Option<MessageOutcome>>, Failure> {
+pub(crate) async fn receive_batch(
+    tx: &Transaction,
+    unit: &Unit,
+    messages: &[&Message],
+) -> Result<Vec<Option<MessageOutcome>>, Failure> {
     let parse = |message: &&Message| {
         let to = payee(message).filter(|to| unit.owns(to.slot()))?;
         Some((message.id, to, CreditMessage::deserialize(&message.payload).ok()?))
@@ -63,7 +76,8 @@ pub(crate) async fn receive_batch(tx: &Transaction, unit: &Unit, messages: &[&Me
     let numbers: Vec<AccountNumber> = credits.iter().flatten().map(|(_, to, _)| *to).collect();
     let (mut accounts, mut writer) = LockedAccounts::lock_any(tx, &numbers, 2 * numbers.len()).await?;
     read_conditions(tx, &mut accounts, &mut writer, 0).await?;
-    let (fenced, mut postings) = (accounts.fenced().collect::<HashSet<_>>(), Vec::with_capacity(numbers.len()));
+    let (fenced, mut postings) =
+        (accounts.fenced().collect::<HashSet<_>>(), Vec::with_capacity(numbers.len()));
     let decide = |credit: Option<_>| {
         let (id, to, credit) = credit.filter(|(_, to, _)| !fenced.contains(to))?;
         Some(match arrival(&mut accounts, id, to, &credit) {
@@ -84,7 +98,11 @@ pub(crate) async fn receive_batch(tx: &Transaction, unit: &Unit, messages: &[&Me
 /// In the payers' unit: completes transfers that were credited.
 pub(crate) async fn complete(tx: &Transaction, messages: &[&Message]) -> Result<(), Failure> {
     let ids: Vec<Uuid> = messages.iter().map(|message| message.id).collect();
-    if tx.query(COMPLETE_ALL, &[&ids]).await?.len() == ids.len() { Ok(()) } else { Err(Failure::internal("a message is settled twice")) }
+    if tx.query(COMPLETE_ALL, &[&ids]).await?.len() == ids.len() {
+        Ok(())
+    } else {
+        Err(Failure::internal("a message is settled twice"))
+    }
 }
 
 /// In the payer's unit: completes or returns the transfer.
