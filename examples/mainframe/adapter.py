@@ -1,11 +1,12 @@
 #!/usr/bin/env python3
 """The HTTP adapter of the COBOL core. It serves payments, and the migration protocol of docs/reference/import.md.
 
-It is a demonstration: its data is in memory, and it does not check tokens.
+It is a demonstration: its data is in memory, and its only client is the channel with the token in --token-file.
 """
 
 import argparse
 import contextlib
+import hmac
 import json
 import re
 import subprocess
@@ -45,7 +46,7 @@ class Core:
         subprocess.run(["cobc", "-x", "-free", "-I", HERE / "copybooks", "-o", directory / "core", HERE / "core.cob"], check=True)
         self.process = subprocess.Popen([directory / "core"], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, bufsize=1)
         self.directory, self.gateways, self.lock = directory, gateways, threading.Lock()
-        self.sealed, self.applied, self.extracts = set(), set(), {}
+        self.sealed, self.applied, self.extracts = set(), {}, {}
         self.pending, self.transactions = dict.fromkeys(MEMBERS, 0), dict.fromkeys(MEMBERS, b"")
         # By account and key: the position, the card number, and whether this system executed the request.
         self.requests = {}
@@ -115,14 +116,16 @@ class Core:
         return self.extracts[name]
 
     def apply(self, dataset):
-        """Applies the postings that a fallback exports, each once."""
+        """Applies the postings that a fallback exports. A corrected one replaces the earlier one with its ID."""
         for record in re.findall("(?s)" + "".join(f"(.{{{width}}})" for width in POSTING_WIDTHS), dataset.decode("cp037")):
             identifier, number, kind, amount, key = (value.strip() for value in record)
             if kind == "accrual":
                 self.call("ACCRUAL", number, Decimal(amount).scaleb(-2))
-            elif identifier not in self.applied:
+            elif (earlier := self.applied.get(identifier)) != (number, int(amount), key):
+                if earlier:
+                    self.post(earlier[0], -earlier[1], "NONE")
                 self.post(number, int(amount), "NONE", key, is_own=False)
-                self.applied.add(identifier)
+                self.applied[identifier] = number, int(amount), key
 
     def accounts(self, member):
         """The account and card numbers of a member's first current accounts."""
@@ -148,7 +151,11 @@ class Handler(BaseHTTPRequestHandler):
 
     def route(self, core, body):
         key, request = self.headers.get("Idempotency-Key"), lambda: json.loads(body)
-        match self.command, *self.path.strip("/").split("/"):
+        path = self.path.strip("/").split("/")
+        is_channel = hmac.compare_digest(self.headers.get("Authorization", ""), f"Bearer {core.gateways.token}")
+        if path[:2] == ["v1", "accounts"] and not is_channel:
+            raise Rejection(401, "token.invalid")
+        match self.command, *path:
             case "GET", "v1", "accounts", number:
                 account, _, minor = core.read(number)
                 core.require_open(account)
@@ -172,7 +179,7 @@ class Handler(BaseHTTPRequestHandler):
                 return {"position": core.extract(member, name, int(request()["since"]))}
             case "GET", "migration", _, "extracts", name, dataset if name in core.extracts:
                 return (core.directory / f"extract-{name}" / dataset).read_bytes()
-            case "POST", "migration", member, "postings" if member in core.sealed:
+            case "POST", "migration", member, "changes" if member in core.sealed:
                 core.apply(body)
             case "GET", "demo", member, "accounts":
                 return core.accounts(member)
@@ -189,7 +196,7 @@ class Handler(BaseHTTPRequestHandler):
                 response = self.route(self.server.core, body)
         except (Rejection, KeyError, TypeError, ValueError, OSError) as error:
             status, code = (error.status, error.code) if isinstance(error, Rejection) else (400, "request.invalid")
-            response = {"code": code, "type": f"/problems/{code}", "title": code, "status": status, "detail": f"the legacy system reports {code}"}
+            response = {"code": code, "type": f"/problems/{code}", "title": code, "status": status, "detail": f"the legacy system rejected {self.command} {self.path}"}
             media_type = "application/problem+json"
         content = response if isinstance(response, bytes) else json.dumps(response).encode()
         with contextlib.suppress(OSError):

@@ -8,8 +8,8 @@
 
   const WORKFLOWS: Partial<Record<WaveStatus['phase'], string>> = { planned: 'migrate-wave', returned: 'migrate-wave', migrated: 'fall-back' };
 
-  const { name: wave, generation } = $derived(resource.metadata);
+  const { name: wave, uid, generation } = $derived(resource.metadata);
   const type = $derived(WORKFLOWS[(resource.status as WaveStatus).phase]);
 </script>
 
-{#if type}<WorkflowButton {type} params={{ wave, generation }} subject={wave} permission="databases.maintain" />{/if}
+{#if type}<WorkflowButton {type} params={{ wave, uid, generation }} subject={wave} permission="databases.maintain" />{/if}

@@ -97,12 +97,18 @@ class Imports(MigrationCase):
         self.addCleanup(discard)
         count = lambda: int(cluster.psql("unit-1", f"SELECT count(*) FROM accounts WHERE import_id = '{self.name}' AND state <> 'closed'"))
         dujiang(*self.job("load", full, "--dry-run"))
+        self.assertIn("there is no import", dujiang("mainframe", "discard", self.name, "--application", "bank", status=EXIT_FAILED))
         self.assertEqual(count(), 0)
         with subprocess.Popen([DUJIANG, *self.job("load", full), "--data", DATA], stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL) as loader:
             wait_for("the first accounts", count)
             loader.kill()
         dujiang(*self.job("load", full, "--position", position))
         self.assertIn("migration account in CNY: 0.00", dujiang(*self.job("reconcile", full)))
+
+        shutil.copytree(EXAMPLE / "copybooks", self.directory / "copybooks")
+        (renaming := self.directory / "renaming.yaml").write_text(MAPPING.read_text().replace("${HOLDER-NAME}", "X"))
+        other = ["other" if word == self.name else word for word in self.job("load", full, "--dry-run", mapping=renaming)]
+        self.assertIn("600 × customer", dujiang(*other, status=EXIT_FAILED))
 
         # Nothing but the loader can change an import that is not live, and the day stays open.
         self.assertTrue(all(self.name in response["detail"] for _, response in self.cut_off()))
@@ -180,6 +186,11 @@ class CardDemo(MigrationCase):
 
 
 class Waves(MigrationCase):
+    def plan(self, wave, member, change=("", "")):
+        shutil.copytree(EXAMPLE / "copybooks", self.directory / "copybooks", dirs_exist_ok=True)
+        (mapping := self.directory / "mapping.yaml").write_text(MAPPING.read_text().replace(*change))
+        dujiang("mainframe", "wave", "plan", wave, "--application", "bank", "--source", "union-core-prod-zos", "--selector", member, "--mapping", mapping)
+
     def request(self, verb, wave):
         operation = json.loads(dujiang("mainframe", "wave", verb, wave, "-o", "json"))["metadata"]["name"]
         dujiang("approve", operation, "--yes", status=EXIT_REJECTED)
@@ -222,8 +233,17 @@ class Waves(MigrationCase):
         cluster.apply("Environment", "union-core-prod", zone="dev-test")
         cluster.apply("ExternalSystem", "union-core-prod-zos", address=self.legacy.split(":")[0], health_port=8470, backend={"port": 8470, "legacy_of": "bank"})
         self.addCleanup(cluster.apply, "ExternalSystem", "union-core-prod-zos", address=self.legacy.split(":")[0], health_port=8470)
-        for wave, member in ("first", "0002"), ("second", "0003"):
-            dujiang("mainframe", "wave", "plan", wave, "--application", "bank", "--source", "union-core-prod-zos", "--selector", member, "--mapping", MAPPING)
+
+        # An approval covers only the wave that was requested, and a mapping must cover every record type.
+        self.plan("first", "0002")
+        stale = json.loads(dujiang("mainframe", "wave", "start", "first", "-o", "json"))["metadata"]["name"]
+        dujiang("delete", "wave", "first")
+        self.plan("first", "0002", ("type: request", "type: number"))
+        self.assertIn("has changed since", dujiang("approve", stale, "--yes", "--identity", self.directory / "checker.pem", status=EXIT_REJECTED))
+        dujiang("operation", "cancel", stale)
+        self.assertIn("no rule for the record types request", self.finish(self.request("start", "first"), EXIT_FAILED))
+        self.plan("first", "0002")
+        self.plan("second", "0003")
         wait_for("the route to the legacy core", lambda: all(self.bank.call("GET", "/v1/accounts/6200020000000001")[0] == 200 for _ in range(10)))
         payments = self.start("bank.py", "payments", "--legacy", self.legacy, "--interval", "0.4", stdout=subprocess.PIPE)
         payments.stdout.readline()
@@ -241,6 +261,9 @@ class Waves(MigrationCase):
         hold = self.bank.call("POST", "/v1/accounts/6200020000000001/holds", {"amount": {"minor": 1, "currency": "CNY"}})[1]["hold"]
         self.assertIn("holds were placed", self.finish(self.request("fall-back", "first"), EXIT_FAILED))
         self.bank.call("POST", f"/v1/accounts/6200020000000001/holds/{hold}/release")
+        self.plan("first", "0002", ("${amount}", "${amount|abs}"))
+        self.assertIn("unexplained", self.finish(self.request("fall-back", "first"), EXIT_FAILED))
+        self.plan("first", "0002")
         self.run_with_kills("fall-back", "first")
         self.run_without_data_center("fall-back", "second", ["drain", "seal", "export", "reconcile"])
         self.finish(self.request("start", "first"))

@@ -4,7 +4,7 @@ use std::cell::RefCell;
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use dujiang_api::import::Fields;
+use dujiang_api::import::{Fields, RecordType};
 use dujiang_api::validation::suggestion;
 use dujiang_mainframe::{CodePage, Codec, CodecOptions, Framing, Layout, RecordFormat, find_member};
 use serde::{Deserialize, Serialize};
@@ -23,9 +23,11 @@ pub struct Mapping {
     pub lookups: BTreeMap<String, LookupTable>,
     /// The rules. Each record of their datasets must match at least one.
     pub records: Vec<RecordRule>,
+    /// The record types that deliberately have no rule, each with the reason. A wave requires a rule for all others.
+    pub omitted: BTreeMap<String, String>,
     /// The breaks that are accepted.
     pub explained: Vec<BreakExplanation>,
-    /// The dataset to which a fallback exports postings. Its templates read the exported fields.
+    /// The dataset to which a fallback exports changes. Its templates read the exported fields.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub fallback: Option<ExportRule>,
     /// The transactions of a parallel run.
@@ -231,6 +233,21 @@ impl Mapping {
     pub(crate) fn open(&self, name: &str) -> Result<(Codec, Framing), String> {
         let (dataset, layout) = self.layout(name)?;
         dataset.open(layout).map_err(|error| format!("datasets.{name}: {error}"))
+    }
+
+    /// Fails if one of the application's types has no rule and is not omitted. A reconciliation cannot find such records missing.
+    pub fn require_complete(&self, types: &[RecordType]) -> Result<(), String> {
+        let is_missing = |name: &&str| {
+            !self.records.iter().any(|rule| rule.kind == *name) && !self.omitted.contains_key(*name)
+        };
+        let missing: Vec<&str> = types.iter().map(|it| it.name.as_str()).filter(is_missing).collect();
+        if missing.is_empty() {
+            return Ok(());
+        }
+        Err(format!(
+            "the mapping has no rule for the record types {}; add rules, or give the reasons under `omitted`",
+            missing.join(", ")
+        ))
     }
 
     /// The datasets that a load reads.

@@ -51,7 +51,7 @@ pub struct Total {
     pub kind: String,
     /// The amount's field.
     pub field: String,
-    /// Such as `member 0002, currency CNY`.
+    /// Such as `member 0002, branch 0001`.
     pub group: String,
     /// The sum in the extract.
     pub source: String,

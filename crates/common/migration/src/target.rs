@@ -8,7 +8,7 @@ use dujiang_api::import::{
     ImportStatus, ImportTotals, RecordBatch, RecordType,
 };
 use dujiang_routing::slot_of;
-use futures_util::future::try_join_all;
+use futures_util::future::{join_all, try_join_all};
 use reqwest::Method;
 use serde::Serialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
@@ -80,7 +80,8 @@ impl Target {
         try_join_all((0..self.units.len()).map(each)).await
     }
 
-    pub(crate) async fn types(&self) -> Result<Vec<RecordType>, Error> {
+    /// The application's record types, in the order of loading.
+    pub async fn types(&self) -> Result<Vec<RecordType>, Error> {
         self.gateways.call(Method::GET, &self.prefix(0), &()).await
     }
 
@@ -92,6 +93,16 @@ impl Target {
     /// The import in each unit.
     pub async fn status(&self) -> Result<Vec<ImportStatus>, Error> {
         self.call_all(Method::GET, "", &()).await
+    }
+
+    /// The import in the units that have it. Fails if none has.
+    pub async fn partial_status(&self) -> Result<Vec<ImportStatus>, Error> {
+        let mut results =
+            join_all((0..self.units.len()).map(|unit| self.call(unit, Method::GET, "", &()))).await;
+        if results.iter().any(Result::is_ok) {
+            results.retain(Result::is_ok);
+        }
+        results.into_iter().collect()
     }
 
     /// Removes the records of a discarded or returned import.

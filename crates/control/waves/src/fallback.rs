@@ -73,8 +73,11 @@ impl Workflow for FallbackWorkflow {
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &FallBack) -> ApiResult<Admission> {
         let spec =
-            require_wave(&ctx.app, &params.wave, params.generation, &[WavePhase::Migrated]).await?.spec;
+            require_wave(&ctx.app, &params.wave, (&params.uid, params.generation), &[WavePhase::Migrated])
+                .await?
+                .spec;
         require_no_other(ctx)?;
+        Session::open(&ctx.app, &spec, &params.wave).await?;
         if spec.mapping.fallback.is_none() {
             return Err(rejected(
                 "the wave's mapping has no `fallback`; add one with `dujiang mainframe wave plan`",
@@ -92,7 +95,9 @@ impl Workflow for FallbackWorkflow {
     ) -> ApiResult<Progress> {
         let app = &ctx.app.clone();
         if step == FallbackStep::Start {
-            let mut wave = require_wave(app, &params.wave, params.generation, &[WavePhase::Migrated]).await?;
+            let mut wave =
+                require_wave(app, &params.wave, (&params.uid, params.generation), &[WavePhase::Migrated])
+                    .await?;
             operation.name().clone_into(&mut wave.status.operation);
             return set_phase(ctx, wave, WavePhase::FallingBack).map(|()| Progress::Done);
         }

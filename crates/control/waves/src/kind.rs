@@ -114,7 +114,8 @@ impl Kind for WaveSpec {
     fn check_deletion(wave: &Object<Self>) -> Result<(), String> {
         match wave.status.phase {
             WavePhase::Planned | WavePhase::Returned => Ok(()),
-            _ => Err("the wave is migrated or running, and its record is needed for a fallback".to_owned()),
+            WavePhase::Migrated => Err("the wave is migrated, and a fallback needs its record".to_owned()),
+            _ => Err(format!("{} is running; wait until it has finished", wave.status.operation)),
         }
     }
 }
@@ -124,13 +125,17 @@ params! {
     MigrateWave = "migrate-wave", |p| Target::new(WaveSpec::PLURAL, &p.wave), {
         /// The wave.
         pub wave: String,
+        /// Its `metadata.uid`, which binds the approval to this wave and not to a later one of the same name.
+        pub uid: String,
         /// Its `metadata.generation`, which binds the approval to one mapping.
         pub generation: u64,
     }
-    /// Exports a wave's postings to the legacy system, and routes it back. It requires approval.
+    /// Exports a wave's changes to the legacy system, and routes it back. It requires approval.
     FallBack = "fall-back", |p| Target::new(WaveSpec::PLURAL, &p.wave), {
         /// The wave.
         pub wave: String,
+        /// Its `metadata.uid`, which binds the approval to this wave and not to a later one of the same name.
+        pub uid: String,
         /// Its `metadata.generation`, which binds the approval to one mapping.
         pub generation: u64,
     }

@@ -78,9 +78,9 @@ impl Legacy {
         ))
     }
 
-    /// Has the legacy system apply exported postings. It skips those that it has already applied.
+    /// Has the legacy system apply exported changes. Each replaces an earlier one with the same ID.
     pub(crate) async fn apply(&self, dataset: Vec<u8>) -> Result<(), Error> {
-        let path = format!("/migration/{}/postings", self.selector);
+        let path = format!("/migration/{}/changes", self.selector);
         self.adapter.require(Method::POST, &path, Some(("application/octet-stream", dataset))).await.map(drop)
     }
 }

@@ -65,7 +65,7 @@ impl Workflow for MigrateWorkflow {
     const ACTION: Option<Action> = Some(Action::DatabasesMaintain);
 
     async fn admit(ctx: &mut Context, _: &Caller, params: &MigrateWave) -> ApiResult<Admission> {
-        let spec = require_wave(&ctx.app, &params.wave, params.generation, &READY).await?.spec;
+        let spec = require_wave(&ctx.app, &params.wave, (&params.uid, params.generation), &READY).await?.spec;
         require_no_other(ctx)?;
         Session::open(&ctx.app, &spec, &params.wave).await?;
         let accepted = spec
@@ -73,8 +73,9 @@ impl Workflow for MigrateWorkflow {
             .explained
             .iter()
             .map(|it| format!("; accept breaks in {} {}: {}", it.kind, it.field, it.reason));
+        let omitted = spec.mapping.omitted.iter().map(|(kind, reason)| format!("; omit {kind}: {reason}"));
         let summary = format!("migrate {} from {} to {}", spec.selector, spec.source, spec.application);
-        Ok(Admission::new(std::iter::once(summary).chain(accepted).collect::<String>())
+        Ok(Admission::new(std::iter::once(summary).chain(omitted).chain(accepted).collect::<String>())
             .approval(APPROVAL_TTL))
     }
 
@@ -86,7 +87,7 @@ impl Workflow for MigrateWorkflow {
     ) -> ApiResult<Progress> {
         let (app, import) = (&ctx.app.clone(), import_name(&params.wave, &operation.metadata.uid));
         if step == MigrateStep::Start {
-            let mut wave = require_wave(app, &params.wave, params.generation, &READY).await?;
+            let mut wave = require_wave(app, &params.wave, (&params.uid, params.generation), &READY).await?;
             (wave.status.import, wave.status.operation) = (import, operation.name().to_owned());
             return set_phase(ctx, wave, WavePhase::Migrating).map(|()| Progress::Done);
         }
@@ -156,6 +157,9 @@ async fn transfer(
     mut progress: WaveProgress,
     mut reporter: Reporter,
 ) -> Result<Outcome, Error> {
+    if step == MigrateStep::Preload {
+        session.spec.mapping.require_complete(&session.target.types().await?)?;
+    }
     let stage = match step {
         MigrateStep::Preload | MigrateStep::Verify => "full",
         MigrateStep::CatchUp => "catch-up",

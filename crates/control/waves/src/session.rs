@@ -42,11 +42,11 @@ pub(crate) fn failed(error: Error) -> ApiError {
 pub(crate) async fn require_wave(
     app: &App,
     name: &str,
-    generation: u64,
+    (uid, generation): (&str, u64),
     phases: &[WavePhase],
 ) -> ApiResult<Object<WaveSpec>> {
     let wave = app.require::<WaveSpec>(name).await?;
-    if wave.metadata.generation != generation {
+    if wave.metadata.uid != uid || wave.metadata.generation != generation {
         return Err(rejected(format!("the wave {name} has changed since the request; request it again")));
     }
     if !phases.contains(&wave.status.phase) {

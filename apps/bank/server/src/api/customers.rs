@@ -16,7 +16,7 @@ use crate::tasks::task::Task;
 
 const FIND: &str = "SELECT name FROM customers WHERE customer = $1";
 const ACCOUNTS: &str = "
-    SELECT account, customer, member, branch, currency, product, product_version, state, limit_minor, balance_minor
+    SELECT account, customer, member, branch, currency, product, product_version, state, limit_minor, balance_minor, legacy_number
     FROM accounts WHERE customer = $1 AND member = coalesce($2, member)
     ORDER BY account";
 

@@ -5,10 +5,13 @@ use dujiang_sdk::{Failure, Transaction};
 
 use super::record::{Record, Records, accepted, column, fields};
 
-/// A customer of several credit unions arrives in several imports. Any other holder of the number is another person.
+/// A customer of several credit unions arrives in several imports. Any other holder of the number is another person, and an
+/// import cannot rename a customer who has a KYC record or an account outside it.
 const CONFLICTS: &str = "
     SELECT customer FROM unnest($1::text[], $2::text[]) AS new (customer, name) CROSS JOIN LATERAL (
-        SELECT FROM customers WHERE customer = new.customer AND (import_id IS NULL OR state IS NOT NULL AND name <> new.name) OFFSET 0
+        SELECT FROM customers WHERE customer = new.customer AND (import_id IS NULL OR name <> new.name AND (state IS NOT NULL OR EXISTS (
+            SELECT FROM accounts WHERE customer = new.customer AND import_id IS DISTINCT FROM $3 AND state <> 'closed'
+        ))) OFFSET 0
     ) AS existing";
 const UPSERT: &str = "
     INSERT INTO customers (customer, name, import_id) SELECT *, $3::text FROM unnest($1::text[], $2::text[])
@@ -27,7 +30,9 @@ pub(super) async fn load(
         record.allow(&[&["customer", "name"]])?;
         Ok((record.customer()?, record.text("name")?))
     });
-    let conflicts = tx.query(CONFLICTS, &[&column(&rows, |row| row.0), &column(&rows, |row| row.1)]).await?;
+    let conflicts = tx
+        .query(CONFLICTS, &[&column(&rows, |row| row.0), &column(&rows, |row| row.1), &records.import])
+        .await?;
     let conflicts = conflicts.iter().map(|row| row.try_get(0)).collect::<Result<Vec<&str>, _>>()?;
     let rows = accepted(rows, result, |row| {
         if conflicts.contains(&row.0) {

@@ -91,7 +91,7 @@ pub(super) async fn load_numbers(
     let with_owners = records.indexed().zip(owners).map(|((index, record), owner)| (index, (record, owner)));
     let rows = accepted(with_owners, result, |(record, owner)| {
         record.allow(&[&["number", "account", "customer"]])?;
-        owner.map_or(Ok(()), |owner| Err(format!("number: belongs to the import {owner}")))?;
+        owner.map_or(Ok(()), |owner| Err(format!("the import {owner} already has this number")))?;
         Ok((record.number("number")?, record.account(records.import, "account")?.to_string()))
     });
     if !records.dry_run {

@@ -64,7 +64,7 @@ pub(crate) fn describe() -> Vec<RecordType> {
 }
 
 pub(crate) fn unknown(kind: &str) -> Failure {
-    Failure::rejected(Code::RequestInvalid, format!("the bank has no such records: {kind:.40}"))
+    Failure::rejected(Code::RequestInvalid, format!("type: the bank has no record type \"{kind:.40}\""))
 }
 
 /// Stores the valid records.

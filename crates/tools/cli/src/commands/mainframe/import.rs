@@ -24,6 +24,7 @@ use crate::table::Table;
 
 /// Longer than a gateway holds a request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(45);
+const DRAIN_POLL: Duration = Duration::from_millis(200);
 
 #[derive(Debug, clap::Subcommand)]
 pub(super) enum Command {
@@ -48,7 +49,7 @@ pub(super) enum Command {
         after_help = "Example:\n  dujiang mainframe parallel-run trial --application bank --mapping mapping.yaml 2026-06-10/"
     )]
     ParallelRun(Job),
-    /// Abandon an import that is not live: empty and close its accounts
+    /// Abandon an import that is not live, or a rehearsal: empty and close its accounts
     #[command(after_help = "Example:\n  dujiang mainframe discard trial --application bank")]
     Discard {
         #[command(flatten)]
@@ -131,6 +132,46 @@ impl Import {
             .map_err(failed)
     }
 
+    /// Only a platform outside production issues the token, and without a legacy backend no request can leave it.
+    async fn require_rehearsal(&self, client: &Client, reason: &str) -> Result<(), Failure> {
+        let is_legacy = |spec: &ExternalSystemSpec| {
+            spec.backend.iter().flat_map(|it| &it.legacy_of).any(|it| it.as_str() == self.application)
+        };
+        let systems = client.resources::<ExternalSystemSpec>().list(None).await?;
+        if self.token_file.is_some() || systems.iter().any(|system| is_legacy(&system.spec)) {
+            return Err(Failure::failed(format!("{reason}, so this needs a rehearsal platform")).hint(
+                "use a platform that issues its own tokens, and where the application has no legacy backend",
+            ));
+        }
+        Ok(())
+    }
+
+    async fn discard(&self, client: &Client, data: &Path) -> Result<ImportState, Failure> {
+        use ImportState::{Discarded, Draining, Held, Live, Loading, Returned, Sealed};
+        self.require_own(client).await?;
+        let (target, progress) = (self.connect(client, data).await?, crate::progress::Progress::new());
+        let units = target.partial_status().await.map_err(failed)?;
+        let is_rehearsed = units.iter().any(|unit| !matches!(unit.state, Loading | Held | Discarded));
+        if is_rehearsed {
+            self.require_rehearsal(client, "the import is live").await?;
+        }
+        progress.update("closing the accounts");
+        for (from, to) in [(Live, Draining), (Draining, Sealed)] {
+            let is_reached = async || Ok(target.status().await?.iter().any(|unit| unit.state == from));
+            if is_rehearsed && is_reached().await.map_err(failed)? {
+                target.set_state(to).await.map_err(failed)?;
+                while target.status().await.map_err(failed)?.iter().any(|unit| unit.pending > 0) {
+                    tokio::time::sleep(DRAIN_POLL).await;
+                }
+            }
+        }
+        let state = if is_rehearsed { Returned } else { Discarded };
+        target.set_state(state).await.map_err(failed)?;
+        target.unload().await.map_err(failed)?;
+        progress.clear();
+        Ok(state)
+    }
+
     /// Keeps these commands from changing the import of a wave, whose workflow alone decides about it.
     async fn require_own(&self, client: &Client) -> Result<(), Failure> {
         match client
@@ -138,7 +179,7 @@ impl Import {
             .list(None)
             .await?
             .iter()
-            .find(|wave| wave.status.import == self.name)
+            .find(|wave| wave.status.import == self.name || wave.name() == self.name)
         {
             Some(wave) => Err(Failure::failed(format!("{} belongs to the wave {}", self.name, wave.name()))
                 .hint("cancel its operation, or fall back")),
@@ -181,13 +222,13 @@ impl Job {
     async fn reconcile(&self, client: &Client, data: &Path) -> Result<bool, Failure> {
         let (started_at, extract, target) =
             (Timestamp::now(), self.extract()?, self.import.connect(client, data).await?);
-        let mut breaks = FindingsFile::create(&self.out, "breaks.csv", csv::Writer::from_writer)?;
         let is_takeover = target
             .status()
             .await
             .map_err(failed)?
             .iter()
             .all(|unit| matches!(unit.state, ImportState::Loading | ImportState::Held));
+        let mut breaks = FindingsFile::create(&self.out, "breaks.csv", csv::Writer::from_writer)?;
         let result = reconcile(
             &extract,
             &target,
@@ -223,19 +264,7 @@ impl Job {
     }
 
     async fn parallel_run(&self, client: &Client, data: &Path) -> Result<bool, Failure> {
-        // Only a platform outside production issues the token, and without a legacy backend no request can leave it.
-        let is_legacy = |spec: &ExternalSystemSpec| {
-            spec.backend.iter().flat_map(|it| &it.legacy_of).any(|it| it.as_str() == self.import.application)
-        };
-        let systems = client.resources::<ExternalSystemSpec>().list(None).await?;
-        if self.import.token_file.is_some() || systems.iter().any(|system| is_legacy(&system.spec)) {
-            let hint =
-                "use a platform that issues its own tokens, and where the application has no legacy backend";
-            return Err(Failure::failed(
-                "a parallel run posts transactions, so it needs a rehearsal platform",
-            )
-            .hint(hint));
-        }
+        self.import.require_rehearsal(client, "a parallel run posts transactions").await?;
         self.import.require_own(client).await?;
         let (extract, target) = (self.extract()?, self.import.connect(client, data).await?);
         let states: Vec<_> = target.status().await.map_err(failed)?.iter().map(|unit| unit.state).collect();
@@ -295,17 +324,9 @@ pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
             Command::Reconcile(job) => job.reconcile(client, data).await,
             Command::ParallelRun(job) => job.parallel_run(client, data).await,
             Command::Discard { import, output } => {
-                import.require_own(client).await?;
-                let (target, progress) =
-                    (import.connect(client, data).await?, crate::progress::Progress::new());
-                progress.update("closing the accounts");
-                target.set_state(ImportState::Discarded).await.map_err(failed)?;
-                target.unload().await.map_err(failed)?;
-                progress.clear();
+                let state = import.discard(client, data).await?;
                 match output {
-                    Format::Json => {
-                        output::json(&json!({"import": import.name, "state": ImportState::Discarded}))
-                    }
+                    Format::Json => output::json(&json!({"import": import.name, "state": state})),
                     Format::Table => output::line(format_args!("{} discarded", import.name)),
                 }
                 .map(|()| true)

@@ -88,10 +88,11 @@ pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
             }
         }
         Command::Start(Request { name, options }) | Command::FallBack(Request { name, options }) => {
-            let (wave, generation) = (name.clone(), context.call(waves.get(name))?.metadata.generation);
+            let metadata = context.call(waves.get(name))?.metadata;
+            let (wave, uid, generation) = (name.clone(), metadata.uid, metadata.generation);
             let spec = match command {
-                Command::Start(_) => OperationSpec::new(&MigrateWave { wave, generation }),
-                _ => OperationSpec::new(&FallBack { wave, generation }),
+                Command::Start(_) => OperationSpec::new(&MigrateWave { wave, uid, generation }),
+                _ => OperationSpec::new(&FallBack { wave, uid, generation }),
             };
             operations::start(&spec, options, context)
         }
@@ -108,7 +109,7 @@ pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
                 return output::json(&json!({"status": status, "progress": result}));
             }
             output::line(format_args!("{name} is {}", json!(status.phase).as_str().unwrap_or_default()))?;
-            let Some((operation, result)) = operation.zip(result) else { return Ok(()) };
+            let (Some(operation), result) = (operation, result.unwrap_or_default()) else { return Ok(()) };
             let step = operation
                 .status
                 .step
@@ -120,6 +121,9 @@ pub(super) fn run(command: &Command, context: &Context) -> Result<(), Failure> {
                 operations::state(&operation),
                 step.unwrap_or_default()
             ))?;
+            if let Some(reason) = &operation.status.abort {
+                output::line(format_args!("reason: {reason}"))?;
+            }
             if result.reconciliation.counts.is_empty() {
                 return report::print_breaks(&result.breaks);
             }
