@@ -225,6 +225,8 @@ class Waves(MigrationCase):
             self.finish(operation)
 
     def test_no_payment_is_lost_or_doubled(self):
+        # The platform's first day settles interest, which would change the balances that the payments expect.
+        self.cut_off()
         self.start_legacy(300)
         dujiang("operator", "create", unique("checker"), "--out", self.directory / "checker.pem")
         cluster.apply("Zone", "dev-test", approval=False)

@@ -50,7 +50,12 @@ struct Settlement {
     paid_on: Date,
     interest_minor: i128,
     tax_minor: i128,
+    /// Overdraft interest, positive if the customer owes it.
+    overdraft_minor: i128,
 }
+
+/// Unsettled credit interest and overdraft interest.
+type Accrued<T> = (T, T);
 
 pub(crate) fn audit(input: &AuditInput, expected: &mut ExpectedBalances, report: &mut Report) {
     let rates = Rates::new(input);
@@ -85,14 +90,16 @@ struct DepositAudit<'a, 'b> {
 impl<'b> DepositAudit<'_, 'b> {
     /// Returns `None` if a rate is missing or invalid.
     fn run(&self, rates: &Rates<'b>, expected: &mut ExpectedBalances, report: &mut Report) -> Option<()> {
-        let (settled, accrued_minor) = self.recompute(rates)?;
+        let (settled, (accrued, overdraft)) = self.recompute(rates)?;
         report.coverage.settlements += settled.len() as u64;
-        let paid = self.check_payments(report, &settled);
-        // Interest payable = settled + accrued - paid, as of the last closed day.
-        let earned = settled.iter().filter(|settlement| settlement.settled_on <= self.through);
-        let earned: i128 = earned.map(|settlement| settlement.interest_minor).sum();
-        let owed = earned + accrued_minor - paid;
-        expected.add(&self.account.entity, self.account.currency, &self.deposit.accrued, owed);
+        let (paid, charged) = self.check_payments(report, &settled);
+        // Interest payable or receivable = settled + accrued - paid, as of the last closed day.
+        let closed = || settled.iter().filter(|settlement| settlement.settled_on <= self.through);
+        let payable = closed().map(|it| it.interest_minor).sum::<i128>() + accrued - paid;
+        let receivable = closed().map(|it| it.overdraft_minor).sum::<i128>() + overdraft - charged;
+        let Account { entity, currency, .. } = self.account;
+        expected.add(entity, *currency, &self.deposit.accrued, payable);
+        expected.add(entity, *currency, &self.deposit.overdraft_accrued, -receivable);
         Some(())
     }
 
@@ -117,12 +124,12 @@ impl<'b> DepositAudit<'_, 'b> {
 
     /// Returns the expected settlements, including a closure on the next day, and the rounded unsettled
     /// accrual.
-    fn recompute(&self, rates: &Rates<'b>) -> Option<(Vec<Settlement>, i128)> {
+    fn recompute(&self, rates: &Rates<'b>) -> Option<(Vec<Settlement>, Accrued<i128>)> {
         let terms = &self.deposit.terms;
         let mut movements = self.movements();
         let mut settled = Vec::new();
         let mut balance = 0_i128;
-        let mut carry = Fraction::new(self.deposit.carried_minor, 1);
+        let mut carry = (Fraction::new(self.deposit.carried_minor, 1), Fraction::zero());
         let mut period = Period::begin(self.account.opened);
         let mut day = self.account.opened;
         let closing = self.account.closed.filter(|closed| *closed <= next_day(self.through));
@@ -135,7 +142,7 @@ impl<'b> DepositAudit<'_, 'b> {
             if settles(day, &terms.settles_in, terms.settles_on) {
                 let settlement = self.settle(&period, &mut carry, day, next_day(day), rates)?;
                 if terms.compounds {
-                    let net = settlement.interest_minor - settlement.tax_minor;
+                    let net = settlement.interest_minor - settlement.tax_minor - settlement.overdraft_minor;
                     *movements.entry(next_day(day)).or_default() += net;
                 }
                 settled.push(settlement);
@@ -143,9 +150,10 @@ impl<'b> DepositAudit<'_, 'b> {
             }
             day = next_day(day);
         }
-        let mut accrued = 0;
+        let mut accrued = (0, 0);
         if closing.is_none_or(|closed| closed > self.through) {
-            accrued = period.value(self.account.opened, self.through, terms, rates)?.plus(&carry).rounded();
+            let interest = period.value(self.account.opened, self.through, terms, rates)?;
+            accrued = (interest.plus(&carry.0).rounded(), period.overdraft(terms)?.plus(&carry.1).rounded());
         }
         if let Some(closed) = closing {
             settled.push(self.settle(&period, &mut carry, closed, closed, rates)?);
@@ -156,32 +164,34 @@ impl<'b> DepositAudit<'_, 'b> {
     fn settle(
         &self,
         period: &Period<'b>,
-        carry: &mut Fraction,
+        carry: &mut Accrued<Fraction>,
         rate_of: Date,
         paid_on: Date,
         rates: &Rates<'b>,
     ) -> Option<Settlement> {
         let terms = &self.deposit.terms;
-        let exact = period.value(self.account.opened, rate_of, terms, rates)?.plus(carry);
-        let interest_minor = exact.rounded();
+        let exact = period.value(self.account.opened, rate_of, terms, rates)?.plus(&carry.0);
+        let owed = period.overdraft(terms)?.plus(&carry.1);
+        let (interest_minor, overdraft_minor) = (exact.rounded(), owed.rounded());
         let tax_minor = match &terms.tax {
             None => 0,
             Some(tax) => parse_rate(rates.on(rate_of, tax)?)?.scaled(interest_minor.max(0), 1).rounded(),
         };
-        let left = exact.plus(&Fraction::new(-interest_minor, 1));
-        *carry = match terms.remainder {
-            Remainder::Carried => left.reduced(),
+        let left = |exact: &Fraction, settled: i128| match terms.remainder {
+            Remainder::Carried => exact.plus(&Fraction::new(-settled, 1)).reduced(),
             Remainder::Dropped => Fraction::zero(),
         };
-        Some(Settlement { settled_on: rate_of, paid_on, interest_minor, tax_minor })
+        *carry = (left(&exact, interest_minor), left(&owed, overdraft_minor));
+        Some(Settlement { settled_on: rate_of, paid_on, interest_minor, tax_minor, overdraft_minor })
     }
 
-    /// Compares actual with expected payments; returns the interest paid through the last closed day.
-    fn check_payments(&self, report: &mut Report, settled: &[Settlement]) -> i128 {
+    /// Compares actual with expected payments; returns the interest paid and the overdraft interest charged through the last
+    /// closed day.
+    fn check_payments(&self, report: &mut Report, settled: &[Settlement]) -> (i128, i128) {
         // Interest settled at end of day is paid on the next day.
         let last = next_day(self.through);
         let (mut interest, mut tax): (BTreeMap<Date, i128>, BTreeMap<Date, i128>) = Default::default();
-        let mut through_close = 0;
+        let (mut through_close, mut charged, mut charged_through_close) = (0, 0, 0);
         let mut backdated = false;
         for entry in self.entries.iter().filter(|entry| entry.booked_on <= last) {
             let minor = i128::from(entry.credit_minor);
@@ -189,6 +199,11 @@ impl<'b> DepositAudit<'_, 'b> {
                 *interest.entry(entry.value_on).or_default() -= minor;
                 if entry.booked_on <= self.through {
                     through_close -= minor;
+                }
+            } else if entry.kind == Kind::Interest && entry.code == self.deposit.overdraft_accrued {
+                charged += minor;
+                if entry.booked_on <= self.through {
+                    charged_through_close += minor;
                 }
             } else if entry.kind == Kind::Tax && entry.code != self.account.principal {
                 *tax.entry(entry.value_on).or_default() += minor;
@@ -201,6 +216,7 @@ impl<'b> DepositAudit<'_, 'b> {
         let due = |of: fn(&Settlement) -> i128| settled.iter().map(of).sum::<i128>();
         report.compare("deposit.interest", at, sum(&interest), due(|s| s.interest_minor));
         report.compare("deposit.tax", at, sum(&tax), due(|s| s.tax_minor));
+        report.compare("deposit.overdraft", at, charged, due(|s| s.overdraft_minor));
         if !backdated {
             // Closure on the day after a settlement produces two payments with the same date.
             let mut due: BTreeMap<Date, i128> = BTreeMap::new();
@@ -212,7 +228,7 @@ impl<'b> DepositAudit<'_, 'b> {
                 report.compare("deposit.settlement", format!("{at} on {day}"), paid, due);
             }
         }
-        through_close
+        (through_close, charged_through_close)
     }
 }
 
@@ -221,11 +237,12 @@ struct Period<'b> {
     from: Date,
     by_rate: BTreeMap<RateText<'b>, i128>,
     by_tier: BTreeMap<usize, i128>,
+    overdrawn: BTreeMap<RateText<'b>, i128>,
 }
 
 impl<'b> Period<'b> {
     fn begin(from: Date) -> Self {
-        Self { from, by_rate: BTreeMap::new(), by_tier: BTreeMap::new() }
+        Self { from, by_rate: BTreeMap::new(), by_tier: BTreeMap::new(), overdrawn: BTreeMap::new() }
     }
 
     fn add(
@@ -242,7 +259,7 @@ impl<'b> Period<'b> {
         if interest_base < 0 {
             if let Some(overdraft) = &terms.overdraft {
                 let rate = rates.on(rate_of, overdraft)?;
-                *self.by_rate.entry(rate).or_default() += interest_base * i128::from(interest_days);
+                *self.overdrawn.entry(rate).or_default() -= interest_base * i128::from(interest_days);
             }
             return Some(());
         }
@@ -258,7 +275,14 @@ impl<'b> Period<'b> {
         Some(())
     }
 
-    /// Returns the period's interest if settled at the rates effective on `on`.
+    /// Returns the period's overdraft interest.
+    fn overdraft(&self, terms: &DepositTerms) -> Option<Fraction> {
+        self.overdrawn.iter().try_fold(Fraction::zero(), |sum, (rate, minor_days)| {
+            Some(sum.plus(&parse_rate(*rate)?.scaled(*minor_days, year(terms.days))))
+        })
+    }
+
+    /// Returns the period's credit interest if settled at the rates effective on `on`.
     fn value(&self, opened: Date, on: Date, terms: &'b DepositTerms, rates: &Rates<'b>) -> Option<Fraction> {
         let year = year(terms.days);
         let mut sum = Fraction::zero();

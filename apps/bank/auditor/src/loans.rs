@@ -189,14 +189,18 @@ impl<'b> LoanReplay<'b> {
     /// Replays the loan day by day; `None` if a rate or factor is invalid.
     fn run(&mut self, entries: &[&Entry], through: Date, report: &mut Report) -> Option<()> {
         let factor = Fraction::decimal(&self.loan.penalty_factor)?;
-        let mut by_day: BTreeMap<Date, Vec<&Entry>> = BTreeMap::new();
+        // A reversal has the value date of its repayment, and cancels it.
+        let mut by_day: BTreeMap<Date, BTreeMap<&str, i128>> = BTreeMap::new();
         let mut draws: BTreeMap<Date, i128> = BTreeMap::new();
         for entry in entries {
             if entry.kind == Kind::Repayment {
-                by_day.entry(entry.booked_on).or_default().push(entry);
+                *by_day.entry(entry.value_on).or_default().entry(&entry.code).or_default() += i128::from(entry.credit_minor);
             } else if self.loan.revolving.is_some() && entry.code == self.account.principal {
                 *draws.entry(entry.booked_on).or_default() -= i128::from(entry.credit_minor);
             }
+        }
+        if let Some((day, _)) = by_day.iter().find(|(day, _)| !(self.account.opened..=through).contains(day)) {
+            report.add("loan.not_due", &self.account.account, format!("a repayment has the value date {day}"));
         }
         let mut day = self.account.opened;
         loop {
@@ -208,8 +212,8 @@ impl<'b> LoanReplay<'b> {
             for prepayment in self.loan.prepayments.iter().filter(|prepayment| prepayment.on == day) {
                 self.prepay(prepayment)?;
             }
-            for entry in by_day.remove(&day).unwrap_or_default() {
-                self.pay(entry, day, report);
+            for (code, minor) in by_day.remove(&day).unwrap_or_default() {
+                self.pay(code, minor, day, report);
             }
             self.disbursed += draws.remove(&day).unwrap_or(0);
             self.bill(day)?;
@@ -269,27 +273,26 @@ impl<'b> LoanReplay<'b> {
         self.reschedule(remaining, &instalments, &periods, as_of)
     }
 
-    fn pay(&mut self, entry: &Entry, day: Date, report: &mut Report) {
-        let minor = i128::from(entry.credit_minor);
+    fn pay(&mut self, code: &str, minor: i128, day: Date, report: &mut Report) {
         let mut remaining = minor;
         // Revolving credit may be repaid early and beyond the billed amount.
         let revolving = self.loan.revolving.is_some();
         let due = self.rows.iter_mut().filter(|row| revolving || row.payable <= day);
-        if entry.code == self.account.principal {
+        if code == self.account.principal {
             self.paid.principal += minor;
             due.for_each(|row| allocate(&mut row.principal_open, &mut remaining));
             if revolving && self.outstanding() >= 0 {
                 remaining = 0;
             }
-        } else if entry.code == self.loan.accrued {
+        } else if code == self.loan.accrued {
             self.paid.interest += minor;
             due.for_each(|row| allocate(&mut row.interest_open, &mut remaining));
-        } else if entry.code == self.loan.penalty_accrued {
+        } else if code == self.loan.penalty_accrued {
             self.paid.penalty += minor;
             remaining = (self.paid.penalty - self.penalty.rounded()).max(0);
         }
         if remaining != 0 || minor < 0 {
-            let detail = format!("entry {} pays {remaining} that was not due on {day}", entry.number);
+            let detail = format!("the entries on {code} pay {remaining} that was not due on {day}");
             report.add("loan.not_due", &self.account.account, detail);
         }
     }

@@ -17,6 +17,12 @@ dujiang_api::error_codes! {
         AccountBlocked = "account.blocked", 409, "Account blocked";
         /// The operation requires all accounts to be in one unit.
         AccountInOtherUnit = "account.other_unit", 422, "Account in another unit";
+        /// The payee's name is not that of the account's holder.
+        NameMismatch = "account.name_mismatch", 422, "Name does not match the account";
+        /// The message names another bank as the debtor's.
+        DebtorBankInvalid = "payment.debtor_bank_invalid", 422, "Invalid debtor bank";
+        /// The creditor's bank cannot be reached, or an incoming payment names another bank.
+        CreditorBankInvalid = "payment.creditor_bank_invalid", 422, "Invalid creditor bank";
         /// The customer does not exist.
         CustomerNotFound = "customer.not_found", 404, "Customer not found";
         /// The debit exceeds the available balance.

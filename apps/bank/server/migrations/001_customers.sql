@@ -26,12 +26,17 @@ CREATE TABLE customers (
     CONSTRAINT person_requires_birth_date CHECK ((kind IS NOT DISTINCT FROM 'person') = (birth_date IS NOT NULL))
 );
 
--- Assigns each canonical document key to one customer of the unit.
+-- The canonical document keys of the unit's customers.
 CREATE TABLE identities (
     identity text COLLATE "C" PRIMARY KEY,
     customer text COLLATE "C" NOT NULL REFERENCES customers
 );
 CREATE INDEX identities_by_customer ON identities (customer);
+-- Assigns each document key to one customer of the whole bank, in the unit that the key's SHA-256 digest hashes to.
+CREATE TABLE identity_claims (
+    digest text COLLATE "C" PRIMARY KEY,
+    customer text COLLATE "C" NOT NULL
+);
 CREATE TABLE identity_documents (
     customer text COLLATE "C" NOT NULL REFERENCES customers,
     document integer NOT NULL CHECK (document > 0),

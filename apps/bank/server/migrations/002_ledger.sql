@@ -23,6 +23,8 @@ CREATE TABLE postings (
     reverses uuid,
     -- The counterparty's rejection code.
     reason text,
+    -- The parties' names, the payer's reference and the remittance information, where no other table has them.
+    details jsonb,
     booking_day date NOT NULL,
     value_day date NOT NULL,
     first_entry bigint NOT NULL,

@@ -169,6 +169,24 @@ CREATE TABLE payment_files (
 CREATE TRIGGER payment_files_append_only BEFORE UPDATE OR DELETE OR TRUNCATE ON payment_files
     FOR EACH STATEMENT EXECUTE FUNCTION reject_change('use a new message ID');
 
+-- The last execution date that is due: today, or the open business day after the cut-off.
+CREATE FUNCTION due_through() RETURNS date LANGUAGE sql STABLE AS $$
+    SELECT greatest(day, (now() AT TIME ZONE 'Asia/Shanghai')::date) FROM business_day
+$$;
+
+-- Payment files that still have future-dated transfers.
+CREATE TABLE scheduled_files (
+    account text COLLATE "C" NOT NULL,
+    message_id text COLLATE "C" NOT NULL,
+    content bytea NOT NULL,
+    -- The sender's claims, with whose authority the transfers are executed.
+    sender jsonb NOT NULL,
+    -- The earliest execution date that is not processed.
+    due date NOT NULL,
+    PRIMARY KEY (account, message_id)
+);
+CREATE INDEX scheduled_files_by_due ON scheduled_files (due);
+
 -- Outgoing interbank payments.
 CREATE TABLE payments_out (
     posting uuid PRIMARY KEY,

@@ -17,6 +17,11 @@ CREATE TABLE deposit_state (
     settled_interest_minor bigint NOT NULL,
     settled_tax_minor bigint NOT NULL,
     booked_minor bigint NOT NULL,
+    -- Overdraft interest: accrued in the period, then the totals since opening.
+    overdraft_minor bigint NOT NULL,
+    overdraft_atoms bigint NOT NULL CHECK (overdraft_atoms >= 0 AND overdraft_atoms < 262800000000000),
+    settled_overdraft_minor bigint NOT NULL,
+    booked_overdraft_minor bigint NOT NULL,
     -- Last customer activity or activation; null unless the account is active.
     last_activity_on date,
     CHECK (period <= until)

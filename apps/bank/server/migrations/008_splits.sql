@@ -82,8 +82,8 @@ DECLARE
     numbers text[] := ARRAY(SELECT account FROM accounts WHERE customer = ANY (moved));
     name text;
 BEGIN
-    FOREACH name IN ARRAY ARRAY['account_blocks', 'account_usage', 'payment_files', 'deposit_state', 'overdrafts', 'payees',
-        'time_deposits', 'loan_state', 'repayment_schedule', 'credit_state', 'loan_agreements', 'receivables', 'accounts']
+    FOREACH name IN ARRAY ARRAY['account_blocks', 'account_usage', 'payment_files', 'scheduled_files', 'deposit_state', 'overdrafts',
+        'payees', 'time_deposits', 'loan_state', 'repayment_schedule', 'credit_state', 'loan_agreements', 'receivables', 'accounts']
     LOOP
         EXECUTE format('DELETE FROM %I WHERE account = ANY ($1)', name) USING numbers;
     END LOOP;

@@ -16,14 +16,16 @@ use prometheus_client::registry::Registry;
 
 use crate::api::routes::{instance_router, router};
 use crate::api::state::ApiState;
-use crate::api::{imports, openapi};
+use crate::api::{imports, openapi, scheduled_files};
 use crate::catalog::changes::{self, CATALOG_MESSAGE};
 use crate::clearing::adapter::ClearingConfig;
+use crate::clearing::iso20022::BankIdentity;
 use crate::common::broadcast::log_rejection;
 use crate::common::{input, split};
 use crate::jobs::end_of_day::metrics::Metrics;
 use crate::jobs::end_of_day::runner;
 use crate::jobs::{clearing, gl_aggregation, hold_expiry};
+use crate::operations::customers::claims::{self, CLAIM_MESSAGE};
 use crate::operations::exchange::rates::{self, EXCHANGE_RATE_MESSAGE};
 use crate::operations::payments::cross_unit;
 use crate::operations::payments::recalls::{self, RECALL_MESSAGE};
@@ -38,6 +40,8 @@ pub struct BankConfig {
     pub cut_off: Option<Time>,
     /// First business day of new units. Defaults to today.
     pub first_day: Option<Date>,
+    /// How messages name this bank.
+    pub identity: BankIdentity,
     /// The clearing system. Without one, interbank payments are rejected.
     pub clearing: Option<ClearingConfig>,
     /// Whether customers must complete KYC before opening accounts.
@@ -65,7 +69,7 @@ impl Bank {
     /// Creates the application. It connects to nothing until a server runs it.
     pub fn new(config: BankConfig) -> Self {
         Self {
-            api: Arc::new(ApiState::new(config.clearing, config.require_kyc, config.legacy_number_lengths)),
+            api: Arc::new(ApiState::new(config.identity, config.clearing, config.require_kyc, config.legacy_number_lengths)),
             cut_off: config.cut_off,
             end_of_day_metrics: Metrics::default(),
             migrations: config.first_day.map_or(MIGRATIONS, |day| schema::migrations(MIGRATIONS, day)),
@@ -108,6 +112,7 @@ impl Application for Bank {
             CATALOG_MESSAGE => changes::receive(tx, message).await?,
             EXCHANGE_RATE_MESSAGE => rates::receive(tx, message).await?,
             STAFF_MESSAGE => staff::receive(tx, message).await?,
+            CLAIM_MESSAGE => return claims::receive(tx, message).await,
             RECALL_MESSAGE => return recalls::receive(tx, message).await,
             _ => return cross_unit::receive(tx, message).await,
         }
@@ -156,12 +161,13 @@ impl Application for Bank {
         split::wait_for_cleanup(&unit).await;
         let clearing = async {
             if let Some(config) = &self.api.clearing {
-                clearing::run(unit.clone(), config).await;
+                clearing::run(unit.clone(), config, &self.api.identity).await;
             }
         };
         let end_of_day = runner::run(unit.clone(), self.cut_off, &self.end_of_day_metrics);
         let aggregation = gl_aggregation::run(unit.clone());
-        tokio::join!(end_of_day, aggregation, hold_expiry::expire(unit.clone()), clearing);
+        let files = scheduled_files::run(unit.clone(), &self.api);
+        tokio::join!(end_of_day, aggregation, files, hold_expiry::expire(unit.clone()), clearing);
     }
 
     fn register(&self, metrics: &mut Registry) {

@@ -36,6 +36,7 @@ pub use application::{Bank, BankConfig};
 pub use audit::extract::AuditExtract;
 pub use audit::queries::{AUDIT_ENTRIES_QUERY, AUDIT_SNAPSHOT_QUERIES};
 pub use clearing::adapter::{ClearingConfig, ClearingSystem, InboundMessage, Unreachable};
+pub use clearing::iso20022::BankIdentity;
 pub use clearing::simulated::SimulatedClearing;
 pub use common::input::{AMOUNT_MINOR_MAX, BALANCE_MINOR_MAX};
 pub use jobs::gl_aggregation::aggregate_entries;

@@ -8,7 +8,7 @@ use std::process::ExitCode;
 use std::sync::Arc;
 
 use clap::{CommandFactory, Parser, Subcommand};
-use dujiang_bank::{Bank, BankConfig, ClearingConfig, SimulatedClearing};
+use dujiang_bank::{Bank, BankConfig, BankIdentity, ClearingConfig, SimulatedClearing};
 use dujiang_sdk::{Options, Server, log_to_stderr};
 use jiff::civil::{Date, Time};
 
@@ -67,8 +67,11 @@ struct Args {
     #[arg(long, value_name = "ADAPTER", requires = "bank_code")]
     clearing: Option<ClearingAdapter>,
     /// This bank's clearing code: 12 digits.
-    #[arg(long, value_name = "CODE", requires = "clearing")]
+    #[arg(long, value_name = "CODE")]
     bank_code: Option<String>,
+    /// This bank's BIC, if payment files may name it by one.
+    #[arg(long, value_name = "BIC")]
+    bic: Option<String>,
     /// Open accounts only for active customers who have completed KYC.
     #[arg(long)]
     require_kyc: bool,
@@ -126,8 +129,9 @@ async fn serve(args: Args) -> Result<(), Box<dyn std::error::Error>> {
     let clearing = args.clearing_config();
     let options =
         Options { listen: args.listen, units: args.units, secret: args.secret, identity: args.identity };
-    let Args { cut_off, first_day, require_kyc, legacy_number_lengths, .. } = args;
-    let bank = Bank::new(BankConfig { cut_off, first_day, clearing, require_kyc, legacy_number_lengths });
+    let Args { cut_off, first_day, require_kyc, legacy_number_lengths, bank_code, bic, .. } = args;
+    let identity = BankIdentity { code: bank_code, bic };
+    let bank = Bank::new(BankConfig { cut_off, first_day, identity, clearing, require_kyc, legacy_number_lengths });
     let server = Server::bind(bank, &options).await?;
     tracing::info!(address = %server.address(), "listening");
     server

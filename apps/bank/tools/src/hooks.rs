@@ -74,7 +74,12 @@ async fn check(CheckRequest { environment, journal, lost }: CheckRequest) -> Res
     let options = verify::Options { lost, ..verify::Options::default() };
     let journal = journal.as_deref().map(Journal::read).transpose()?;
     let report = verify::verify(&UnitSource::all(&environment), journal.as_ref(), options, |_| {}).await?;
-    let audit = audit::run(&environment, &report.units.values().map(|unit| &unit.dc).collect()).await;
+    let mut audit = audit::run(&environment, &report.units.values().map(|unit| &unit.dc).collect()).await;
+    if report.backlog > 0 {
+        // A drill, which has a journal, has stopped its load and must leave no backlog.
+        let findings = if journal.is_some() { &mut audit.violations } else { &mut audit.notes };
+        findings.push(format!("backlog: {} recent payments are still in transit", report.backlog));
+    }
     let counts = report.journal.unwrap_or_default();
     let unknown = counts.unknown_done + counts.unknown_not_done;
     Ok(Findings {

@@ -1,24 +1,30 @@
 //! Request context: the unit and epoch that a request was routed under, and transactions in that unit.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use axum::extract::{FromRequestParts, MatchedPath, Request};
 use axum::middleware::Next;
 use axum::response::Response;
 use dujiang_api::protocol::{HEADER_EPOCH, HEADER_KEY_SCOPE, HEADER_UNIT};
-use dujiang_api::{Code, Epoch, Slot, UnitId};
+use dujiang_api::{Code, Epoch, Problem, Slot, UnitId};
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue};
 use tracing::Instrument as _;
 
 use crate::bearer::{CallerName, Claims, token_of};
+use crate::delivery::post;
 use crate::failure::Failure;
 use crate::idempotency::{self, DedupTable, Reply, RequestKey, StoredResponse};
+use crate::message::{Message, MessageOutcome};
 use crate::metrics::Metrics;
 use crate::problem::Rejection;
 use crate::trace::{self, TRACEPARENT, Trace};
 use crate::transaction::{self, Mode, TransactionBody};
 use crate::units::{Unit, Units};
+
+/// Short, because the caller of [`UnitContext::call`] may hold locks.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Extractor for handlers that access a unit's data.
 #[derive(Clone)]
@@ -28,6 +34,7 @@ pub struct UnitContext {
     pub(crate) units: Units,
     pub(crate) metrics: Arc<Metrics>,
     key_lookup_sql: &'static str,
+    gateway: Option<reqwest::Client>,
 }
 
 /// Request extension of applications that require tokens. The application's own extractor takes it and authorizes access.
@@ -58,20 +65,22 @@ pub(crate) struct LayerState {
     pub(crate) metrics: Arc<Metrics>,
     /// See [`crate::Application::KEY_LOOKUP_SQL`].
     pub(crate) key_lookup_sql: &'static str,
+    /// The client for messages; batch tools have none.
+    pub(crate) gateway: Option<reqwest::Client>,
 }
 
 impl LayerState {
     pub(crate) fn context(&self, unit: Arc<Unit>, epoch: Epoch) -> UnitContext {
-        let Self { units, metrics, key_lookup_sql: key } = self.clone();
-        UnitContext { unit, epoch, units, metrics, key_lookup_sql: key }
+        let Self { units, metrics, key_lookup_sql: key, gateway } = self.clone();
+        UnitContext { unit, epoch, units, metrics, key_lookup_sql: key, gateway }
     }
 }
 
 /// Middleware that requires the gateway's unit and epoch headers and a locally known unit. With `caller`, it
-/// also requires a valid bearer token.
+/// also requires a valid bearer token. Only internal requests bypass load shedding.
 pub(crate) async fn enter(
     state: &LayerState,
-    caller: Option<CallerName>,
+    (caller, is_internal): (Option<CallerName>, bool),
     mut request: Request,
     next: Next,
 ) -> Result<Response, Rejection> {
@@ -96,6 +105,11 @@ pub(crate) async fn enter(
         // The gateway learned of the move before the units file was updated.
         unit.wake.notify_one();
     }
+    let overloaded = || {
+        let detail = "the unit is at its capacity; retry later with the same key";
+        Rejection(Problem::new(Code::RateLimited, detail).with_retry_after(1))
+    };
+    let _permit = if is_internal { None } else { Some(unit.admission.admit(Instant::now()).ok_or_else(overloaded)?) };
     let log = tracing::info_span!("request", trace = trace(request.headers()), unit = %unit.name());
     let context = state.context(unit, Epoch(epoch));
     let mut key_scope = None;
@@ -218,6 +232,16 @@ impl UnitContext {
         let table = DedupTable::for_clients(self.key_lookup_sql);
         let reply = idempotency::once(&self.unit, self.epoch, &self.metrics, &table, key, work).await;
         self.count_unknown(reply)
+    }
+
+    /// Delivers a message at once, without the outbox, and returns its outcome. It takes effect even if the caller's transaction
+    /// does not commit, and possibly even if this fails, so it must be harmless by itself, like a reservation.
+    pub async fn call(&self, message: &Message) -> Result<MessageOutcome, Failure> {
+        let gateway = self.gateway.as_ref().ok_or_else(|| Failure::internal("only a server can call other units"))?;
+        let body = serde_json::to_string(message).map_err(|error| Failure::internal(error.to_string()))?;
+        let response = post(gateway, &self.units, message, body, Trace::current());
+        let outcome = tokio::time::timeout(CALL_TIMEOUT, response).await.ok().and_then(Result::ok);
+        outcome.ok_or_else(|| Failure::not_executed(Code::Overloaded, "another unit that the request needs is unavailable"))
     }
 
     pub(crate) fn count_unknown<T>(&self, result: Result<T, Failure>) -> Result<T, Failure> {

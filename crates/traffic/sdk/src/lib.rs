@@ -9,6 +9,7 @@
 //!
 //! Every response has one of four outcomes: committed, rejected, not executed (safe to retry) or unknown.
 
+mod admission;
 mod aliases;
 mod application;
 mod background;
@@ -17,6 +18,7 @@ mod batch_queue;
 mod bearer;
 mod body;
 mod context;
+mod delivery;
 mod delivery_queue;
 mod extract;
 mod failure;

@@ -24,7 +24,7 @@ pub async fn local_primaries<A: Application>(
 ) -> Result<Vec<UnitContext>, StartError> {
     let units = open_units(A::NAME, units, secret, &Identity::from_file(identity)?)?;
     let metrics = Arc::new(Metrics::new(|metrics| app.register(metrics)));
-    let state = LayerState { units, metrics, key_lookup_sql: A::KEY_LOOKUP_SQL };
+    let state = LayerState { units, metrics, key_lookup_sql: A::KEY_LOOKUP_SQL, gateway: None };
     let mut contexts = Vec::new();
     for unit in state.units.all() {
         match migrate_if_primary(&unit, app.migrations()).await {

@@ -8,28 +8,24 @@ use std::collections::HashSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::protocol::HEADER_IDEMPOTENCY_KEY;
 use dujiang_api::{DcId, Epoch};
 use dujiang_pki::{AllowedPeers, Identity, Role};
 use dujiang_routing::slot_of;
 use dujiang_service::lock;
-use http::StatusCode;
-use http::header::CONTENT_TYPE;
-use serde::de::DeserializeOwned;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 use tokio_postgres::Row;
 use uuid::Uuid;
 
 use crate::application::Application;
+use crate::delivery::post;
 use crate::delivery_queue::{Claimed, DeliveryQueue, Lane};
 use crate::failure::Failure;
 use crate::housekeeping::{self, Statement};
-use crate::message::{HEADER_SIGNATURE, Message, MessageOutcome};
+use crate::message::{Message, MessageOutcome};
 use crate::metrics::{DeliveryLabels, Metrics};
 use crate::session::Session;
 use crate::startup::StartError;
-use crate::trace::{TRACEPARENT, Trace};
 use crate::transaction::{self, Mode, Transaction, TransactionBody};
 use crate::units::{Unit, Units};
 
@@ -42,8 +38,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Longer than the receiver's statement and commit timeouts.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
 const CONNECT_MAX: Duration = Duration::from_secs(2);
-/// An outcome has a few hundred bytes.
-const RESPONSE_BYTES_MAX: u64 = 1 << 20;
 
 /// Claims messages for 25 s, longer than `DELIVERY_TIMEOUT`. A due time further ahead means that the clock
 /// was set back, so it counts as due.
@@ -156,9 +150,9 @@ impl<A: Application> Relay<A> {
         let parent = spans.first().map(|(span, _)| span.context);
         let attempt = if lane.is_batched {
             let body = format!("[{}]", batch.iter().map(|it| it.body.as_str()).collect::<Vec<_>>().join(","));
-            self.post::<Vec<Option<MessageOutcome>>>(&batch[0].message, body, parent).await
+            post::<Vec<Option<MessageOutcome>>>(&self.http, &self.units, &batch[0].message, body, parent).await
         } else {
-            self.post(&batch[0].message, batch[0].body.clone(), parent)
+            post(&self.http, &self.units, &batch[0].message, batch[0].body.clone(), parent)
                 .await
                 .map(|outcome| vec![Some(outcome)])
         };
@@ -228,39 +222,6 @@ impl<A: Application> Relay<A> {
         }
     }
 
-    /// Sends a body to the receiver of `first`.
-    async fn post<T: DeserializeOwned>(
-        &self,
-        first: &Message,
-        body: String,
-        parent: Option<Trace>,
-    ) -> Result<T, DeliveryError> {
-        let signature = self.units.secret().sign(body.as_bytes());
-        let url = format!("{}/v1/messages/{}", self.units.mesh().trim_end_matches('/'), first.to);
-        let request = self.http.post(url).header(CONTENT_TYPE, "application/json");
-        let mut request = request.header(HEADER_IDEMPOTENCY_KEY, first.id.to_string());
-        if let Some(parent) = parent {
-            request = request.header(TRACEPARENT, parent.to_string());
-        }
-        let response = request.header(HEADER_SIGNATURE, signature).body(body).send().await?;
-        let status = response.status();
-        // Only a 200 from the receiver is final. Anything else, including gateway errors, is retried.
-        if status != StatusCode::OK || response.content_length().is_none_or(|n| n > RESPONSE_BYTES_MAX) {
-            return Err(DeliveryError::Status(status));
-        }
-        Ok(serde_json::from_slice(&response.bytes().await?)?)
-    }
-}
-
-/// Why an attempt ended without a settled outcome.
-#[derive(Debug, thiserror::Error)]
-enum DeliveryError {
-    #[error("no response")]
-    Http(#[from] reqwest::Error),
-    #[error("unexpected status {0}")]
-    Status(StatusCode),
-    #[error("invalid response body")]
-    Malformed(#[from] serde_json::Error),
 }
 
 struct Claim;

@@ -77,12 +77,13 @@ impl<A: Application> Server<A> {
         // The local gateway, the agent (readiness probes) and the telemetry collector (metrics only).
         let callers = AllowedPeers::roles(&[Role::Gateway, Role::Agent, Role::Telemetry]).within(dc);
         let listener = TlsListener::mutual(listener, Acceptor::new(&identity, callers)?).with_uds();
+        let http = http_client(&identity, dc)?;
         let state = LayerState {
+            gateway: Some(http.clone()),
             units,
             metrics: Arc::new(Metrics::new(|metrics| app.register(metrics))),
             key_lookup_sql: A::KEY_LOOKUP_SQL,
         };
-        let http = http_client(&identity, dc)?;
         Ok(Self { app: Arc::new(app), listener, address, state, http })
     }
 
@@ -228,7 +229,7 @@ async fn unit_middleware(State(layer): State<Arc<UnitLayer>>, request: Request, 
         .is_some_and(|path| matches!(path.as_str(), MESSAGES | ALIASES));
     let caller = layer.caller.filter(|_| !is_internal);
     let permits = if is_internal { &layer.internal_permits } else { &layer.permits };
-    let serve = async |request| match enter(&layer.state, caller, request, next).await {
+    let serve = async |request| match enter(&layer.state, (caller, is_internal), request, next).await {
         Ok(response) => response,
         Err(rejection) => rejection.into_response(),
     };

@@ -15,6 +15,7 @@ use dujiang_service::files::FileVersion;
 use dujiang_service::lock;
 use tokio::sync::{Notify, watch};
 
+use crate::admission::Admission;
 use crate::bearer::Verifier;
 use crate::pool::Pool;
 
@@ -33,6 +34,7 @@ pub struct Unit {
     pub(crate) needs_refresh: AtomicBool,
     /// The destination slots for which this instance's relay has a full backlog.
     pub(crate) congested: Mutex<Vec<RangeInclusive<u16>>>,
+    pub(crate) admission: Admission,
 }
 
 impl Unit {
@@ -46,6 +48,7 @@ impl Unit {
             slots_sql,
             needs_refresh: AtomicBool::new(false),
             congested: Mutex::default(),
+            admission: Admission::default(),
         }
     }
 

@@ -26,6 +26,8 @@ pub enum Product {
 pub struct Deposit {
     /// GL code of accrued interest payable.
     pub accrued: String,
+    /// GL code of overdraft interest receivable.
+    pub overdraft_accrued: String,
     /// Interest that had accrued in a legacy system when the account was imported, in minor units.
     #[serde(default)]
     pub carried_minor: i64,
@@ -226,7 +228,7 @@ pub struct Loan {
     pub revolving: Option<Revolving>,
     /// Prepayments in chronological order.
     pub prepayments: Vec<PrepaymentRecord>,
-    /// Write-off date.
+    /// The date of the write-off, or of the reversal of the disbursement.
     pub written_off: Option<Date>,
 }
 

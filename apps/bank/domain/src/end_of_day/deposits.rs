@@ -16,7 +16,7 @@ use crate::rules::calendar::tomorrow;
 use crate::rules::loan::classification::RiskTables;
 use crate::rules::replay::{Movement, replay};
 use crate::rules::terms::ResolvedRates;
-use crate::rules::{Accrual, InterestTerms, Opening, PostedRates, Timeline};
+use crate::rules::{Accrual, Interest, InterestTerms, Opening, PostedRates, SettledInterest, Timeline};
 
 /// Persisted end-of-day state of a deposit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -28,6 +28,8 @@ pub struct DepositState {
     pub settled: Totals,
     /// Cumulative posted interest: settled plus the rounded current accrual.
     pub booked_minor: i64,
+    /// The same for overdraft interest.
+    pub booked_overdraft_minor: i64,
     /// Overdraft state, if overdrawn.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub overdraft: Option<Overdraft>,
@@ -41,6 +43,8 @@ pub struct Totals {
     pub interest_minor: i64,
     /// Withholding tax.
     pub tax_minor: i64,
+    /// Overdraft interest.
+    pub overdraft_minor: i64,
 }
 
 /// End-of-day input for a deposit.
@@ -102,13 +106,7 @@ pub fn accrue(
     let paid_on = tomorrow(day).map_err(ProcessingError::from).map_err(for_account(first))?;
     for row in due {
         let outcome = row.process_day(day, posted, risk).map_err(for_account(row.account_ref.account))?;
-        accruals.add(AccrualKind::DepositInterest, &row.account_ref, row.currency, outcome.booked_minor);
-        accruals.add(
-            AccrualKind::Allowance,
-            &row.account_ref,
-            row.currency,
-            row.provision_change(&outcome.state),
-        );
+        row.add_accruals(&outcome.state, &mut accruals);
         slice.postings.extend(
             row.settlement_postings(day, paid_on, outcome.settled, ledger)
                 .map_err(for_account(row.account_ref.account))?,
@@ -132,8 +130,7 @@ pub fn close(
     let account = row.account_ref.account;
     let closed = row.settle_closure(on, posted).map_err(for_account(account))?;
     let mut accruals = AccrualTotals::default();
-    accruals.add(AccrualKind::DepositInterest, &row.account_ref, row.currency, closed.booked_minor);
-    accruals.add(AccrualKind::Allowance, &row.account_ref, row.currency, row.provision_change(&closed.state));
+    row.add_accruals(&closed.state, &mut accruals);
     let mut postings = accruals.postings(ledger, on, account).map_err(for_account(account))?;
     postings.extend(row.settlement_postings(on, on, closed.settled, ledger).map_err(for_account(account))?);
     for posting in &mut postings {
@@ -147,8 +144,6 @@ struct DayOutcome {
     state: DepositState,
     /// Amounts to settle.
     settled: Totals,
-    /// Interest accrual to post.
-    booked_minor: i64,
 }
 
 impl DepositRow<'_> {
@@ -175,11 +170,17 @@ impl DepositRow<'_> {
         self.state.as_ref()?.overdraft.as_ref()
     }
 
-    /// Returns the change in the loss allowance.
-    fn provision_change(&self, state: &DepositState) -> i64 {
-        let minor =
-            |overdraft: Option<&Overdraft>| overdraft.map_or(0, |overdraft| overdraft.allowance_minor);
-        minor(state.overdraft.as_ref()) - minor(self.overdraft())
+    /// Adds the changes in accrued interest and in the loss allowance.
+    fn add_accruals(&self, state: &DepositState, accruals: &mut AccrualTotals) {
+        let booked = |state: &DepositState| {
+            let allowance = state.overdraft.as_ref().map_or(0, |overdraft| overdraft.allowance_minor);
+            [state.booked_minor, state.booked_overdraft_minor, allowance]
+        };
+        let before = self.state.as_ref().map_or([self.opening.carried_minor, 0, 0], booked);
+        let kinds = [AccrualKind::DepositInterest, AccrualKind::OverdraftInterest, AccrualKind::Allowance];
+        for ((kind, now), before) in kinds.into_iter().zip(booked(state)).zip(before) {
+            accruals.add(kind, &self.account_ref, self.currency, now.saturating_sub(before));
+        }
     }
 
     fn process_day(
@@ -203,8 +204,7 @@ impl DepositRow<'_> {
         accrual.advance(tomorrow(day)?, Money::new(self.balance_minor, self.currency), &resolved)?;
         let mut settled = self.settled_before();
         if self.terms.settlement.next(day)? == Some(day) {
-            let now = accrual.settle(day, &resolved)?;
-            settled = settled.plus(now.interest.minor, now.tax.minor)?;
+            settled = settled.plus(&accrual.settle(day, &resolved)?)?;
         }
         self.outcome(day, accrual, settled, &resolved)
     }
@@ -223,7 +223,7 @@ impl DepositRow<'_> {
             None => (self.accrual_at(on)?, self.settled_before()),
         };
         let last = accrual.close(on, &resolved)?;
-        self.outcome(on, accrual, settled.plus(last.interest.minor, last.tax.minor)?, &resolved)
+        self.outcome(on, accrual, settled.plus(&last)?, &resolved)
     }
 
     /// Derives the amounts to settle and post from the change in the cumulative totals.
@@ -234,15 +234,14 @@ impl DepositRow<'_> {
         settled: Totals,
         resolved: &ResolvedRates<'_>,
     ) -> Result<DayOutcome, ProcessingError> {
-        let before = self.settled_before();
-        let booked_before =
-            self.state.as_ref().map_or(self.opening.carried_minor, |state| state.booked_minor);
-        let accrued = accrual.value(day, resolved)?.rounded()?;
-        let booked_minor = settled.interest_minor.checked_add(accrued).ok_or(ProcessingError::OutOfRange)?;
+        let booked = |settled: i64, accrued: Interest| -> Result<i64, ProcessingError> {
+            settled.checked_add(accrued.rounded()?).ok_or(ProcessingError::OutOfRange)
+        };
+        let booked_minor = booked(settled.interest_minor, accrual.value(day, resolved)?)?;
+        let booked_overdraft_minor = booked(settled.overdraft_minor, accrual.overdraft())?;
         Ok(DayOutcome {
-            state: DepositState { accrual, settled, booked_minor, overdraft: None },
-            settled: settled.less(before)?,
-            booked_minor: booked_minor.checked_sub(booked_before).ok_or(ProcessingError::OutOfRange)?,
+            state: DepositState { accrual, settled, booked_minor, booked_overdraft_minor, overdraft: None },
+            settled: settled.less(self.settled_before())?,
         })
     }
 
@@ -258,7 +257,7 @@ impl DepositRow<'_> {
             replay(&history.movements, self.opening, self.currency, until, &history.terms, posted)?;
         let mut settled = Totals::default();
         for one in &replayed.settled {
-            settled = settled.plus(one.interest.minor, one.tax.minor)?;
+            settled = settled.plus(one)?;
         }
         // The replayed balance includes all capitalized interest; the account only has what was settled so
         // far.
@@ -274,7 +273,7 @@ impl DepositRow<'_> {
         Ok((replayed.accrual, settled))
     }
 
-    /// Builds the interest and tax postings, booked and value-dated `paid_on`.
+    /// Builds the postings of interest, tax and overdraft interest, booked and value-dated `paid_on`.
     fn settlement_postings(
         &self,
         day: Date,
@@ -292,45 +291,51 @@ impl DepositRow<'_> {
         };
         let money = |minor| Money::new(minor, self.currency);
         let mut postings = Vec::new();
-        let mut post = |kind, lines: Vec<Line>| {
+        let mut post = |kind, part, lines: Vec<Line>| {
             if !lines.is_empty() {
-                let key = PostingKey { day, kind, account: self.account_ref.account, part: 0 };
+                let key = PostingKey { day, kind, account: self.account_ref.account, part };
                 postings.push(Posting { key, booked_on: paid_on, value_on: paid_on, text: None, lines });
             }
         };
         let (interest, tax) = (money(settled.interest_minor), money(settled.tax_minor));
         let paid =
             ledger.lines(Event::DepositInterestSettled, Leg::of(&self.account_ref), Leg::of(to), interest)?;
-        post(PostingKind::Interest, paid);
+        post(PostingKind::Interest, 0, paid);
         let mut withheld = ledger.lines(Event::InterestTaxWithheld, Leg::of(to), Leg::of(to), tax)?;
         // Debit the payout account but attribute the tax to this account.
         if let Some(line) = withheld.get_mut(1) {
             line.account = Some(self.account_ref.account);
         }
-        post(PostingKind::InterestTax, withheld);
+        post(PostingKind::InterestTax, 0, withheld);
+        let (own, owed) = (Leg::of(&self.account_ref), money(settled.overdraft_minor));
+        post(PostingKind::Interest, 1, ledger.lines(Event::OverdraftInterestSettled, Leg::of(to), own, owed)?);
         Ok(postings)
     }
 }
 
 impl Totals {
-    fn plus(self, interest_minor: i64, tax_minor: i64) -> Result<Self, ProcessingError> {
+    fn combine(self, other: Self, operation: fn(i64, i64) -> Option<i64>) -> Result<Self, ProcessingError> {
+        let apply = |left, right| operation(left, right).ok_or(ProcessingError::OutOfRange);
         Ok(Self {
-            interest_minor: self
-                .interest_minor
-                .checked_add(interest_minor)
-                .ok_or(ProcessingError::OutOfRange)?,
-            tax_minor: self.tax_minor.checked_add(tax_minor).ok_or(ProcessingError::OutOfRange)?,
+            interest_minor: apply(self.interest_minor, other.interest_minor)?,
+            tax_minor: apply(self.tax_minor, other.tax_minor)?,
+            overdraft_minor: apply(self.overdraft_minor, other.overdraft_minor)?,
         })
     }
 
-    fn less(self, other: Self) -> Result<Self, ProcessingError> {
-        self.plus(
-            other.interest_minor.checked_neg().ok_or(ProcessingError::OutOfRange)?,
-            other.tax_minor.checked_neg().ok_or(ProcessingError::OutOfRange)?,
-        )
+    fn plus(self, settled: &SettledInterest) -> Result<Self, ProcessingError> {
+        let SettledInterest { interest, tax, overdraft, .. } = settled;
+        let other = Self { interest_minor: interest.minor, tax_minor: tax.minor, overdraft_minor: overdraft.minor };
+        self.combine(other, i64::checked_add)
+    }
+
+    /// The difference to earlier totals. Fails on overflow.
+    pub fn less(self, other: Self) -> Result<Self, ProcessingError> {
+        self.combine(other, i64::checked_sub)
     }
 
     fn net(self) -> Result<i64, ProcessingError> {
-        self.interest_minor.checked_sub(self.tax_minor).ok_or(ProcessingError::OutOfRange)
+        let net = self.interest_minor.checked_sub(self.tax_minor).and_then(|it| it.checked_sub(self.overdraft_minor));
+        net.ok_or(ProcessingError::OutOfRange)
     }
 }

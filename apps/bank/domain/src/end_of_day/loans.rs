@@ -11,6 +11,7 @@
 //! sheet until paid (Ministry of Finance, Caijin (2002) 5). The debt is unchanged.
 
 mod agreement;
+mod replay;
 mod state;
 
 use std::collections::BTreeMap;
@@ -26,6 +27,7 @@ use crate::rules::loan::allocation::{AmountDue, DebtComponent};
 use crate::rules::loan::classification::RiskTables;
 
 pub use agreement::{CreditTerms, LoanAgreement};
+pub use replay::{Repayment, ReplayedLoan};
 pub use state::{InstalmentState, LoanState, PostedTotals, PrepaymentAmounts, RevolvingBalance};
 
 use crate::end_of_day::posting::{
@@ -154,10 +156,26 @@ impl LoanRow {
     /// Builds write-off postings on the open day: reverses unpaid interest income, raises the allowance to
     /// the outstanding principal, and charges the principal against it.
     pub fn write_off(&self, on: Date, ledger: PostingRules<'_>) -> Result<Vec<Posting>, ProcessingError> {
+        let outstanding = self.state.outstanding_minor()?;
+        let mut postings = self.final_accruals(on, outstanding, ledger)?;
+        let (own, amount) = (Leg::of(&self.account_ref), Money::new(outstanding, self.currency));
+        let lines = ledger.lines(Event::LoanWrittenOff, own, own, amount)?;
+        let key =
+            PostingKey { day: on, kind: PostingKind::WriteOff, account: self.account_ref.account, part: 0 };
+        postings.push(Posting { key, booked_on: on, value_on: on, text: None, lines });
+        Ok(postings)
+    }
+
+    /// Builds the postings that reverse unpaid interest income and set the allowance, for a loan that ends on the open day.
+    pub fn final_accruals(
+        &self,
+        on: Date,
+        allowance_minor: i64,
+        ledger: PostingRules<'_>,
+    ) -> Result<Vec<Posting>, ProcessingError> {
         if self.state.until != on {
             return Err(ProcessingError::UnprocessedDays { until: self.state.until });
         }
-        let outstanding = self.state.outstanding_minor()?;
         let mut interest_paid = self.state.dues.iter().map(|due| due.interest_paid_minor);
         let interest_paid =
             interest_paid.try_fold(0_i64, i64::checked_add).ok_or(ProcessingError::OutOfRange)?;
@@ -165,7 +183,7 @@ impl LoanRow {
         for (accrual, now, before) in [
             (AccrualKind::LoanInterest, interest_paid, self.state.booked.interest_minor),
             (AccrualKind::Penalty, self.state.penalty_paid_minor, self.state.booked.penalty_minor),
-            (AccrualKind::Allowance, outstanding, self.state.booked.provision_minor),
+            (AccrualKind::Allowance, allowance_minor, self.state.booked.provision_minor),
         ] {
             accruals.add(
                 accrual,
@@ -174,18 +192,7 @@ impl LoanRow {
                 now.checked_sub(before).ok_or(ProcessingError::OutOfRange)?,
             );
         }
-        let mut postings = accruals.postings(ledger, on, self.account_ref.account)?;
-        let amount = Money::new(outstanding, self.currency);
-        let lines = ledger.lines(
-            Event::LoanWrittenOff,
-            Leg::of(&self.account_ref),
-            Leg::of(&self.account_ref),
-            amount,
-        )?;
-        let key =
-            PostingKey { day: on, kind: PostingKind::WriteOff, account: self.account_ref.account, part: 0 };
-        postings.push(Posting { key, booked_on: on, value_on: on, text: None, lines });
-        Ok(postings)
+        accruals.postings(ledger, on, self.account_ref.account)
     }
 
     /// Builds the lines that debit a fee from a deposit.

@@ -201,6 +201,7 @@ fn opposite(side: Side) -> Side {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum AccrualKind {
     DepositInterest,
+    OverdraftInterest,
     LoanInterest,
     Penalty,
     Allowance,
@@ -210,6 +211,7 @@ impl AccrualKind {
     fn booked_as(self) -> (PostingKind, Event) {
         match self {
             Self::DepositInterest => (PostingKind::DepositAccrual, Event::DepositInterestAccrued),
+            Self::OverdraftInterest => (PostingKind::DepositAccrual, Event::OverdraftInterestAccrued),
             Self::LoanInterest => (PostingKind::LoanAccrual, Event::LoanInterestAccrued),
             Self::Penalty => (PostingKind::PenaltyAccrual, Event::PenaltyAccrued),
             Self::Allowance => (PostingKind::Provision, Event::LoanImpaired),

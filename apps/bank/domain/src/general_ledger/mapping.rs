@@ -25,6 +25,10 @@ pub enum Event {
     DepositInterestAccrued,
     /// Deposit interest payment.
     DepositInterestSettled,
+    /// Daily overdraft interest accrual.
+    OverdraftInterestAccrued,
+    /// Overdraft interest debited from a deposit.
+    OverdraftInterestSettled,
     /// Withholding tax on interest.
     InterestTaxWithheld,
     /// Fee debited from an account.
@@ -77,12 +81,14 @@ pub enum Event {
 
 impl Event {
     /// All events. A mapping defines each exactly once.
-    pub const ALL: [Self; 29] = [
+    pub const ALL: [Self; 31] = [
         Self::CashDeposit,
         Self::CashWithdrawal,
         Self::Transfer,
         Self::DepositInterestAccrued,
         Self::DepositInterestSettled,
+        Self::OverdraftInterestAccrued,
+        Self::OverdraftInterestSettled,
         Self::InterestTaxWithheld,
         Self::FeeTaken,
         Self::FeeDue,

@@ -40,17 +40,18 @@ macro_rules! fault_codes {
 fault_codes! {
     /// Not well-formed XML 1.0.
     XmlMalformed = "xml.malformed", "FF01", "send well-formed XML 1.0";
-    /// Not UTF-8, or declared as something else.
-    XmlEncoding = "xml.encoding", "FF01", "send the message in UTF-8";
-    /// Document type, entity or processing instruction.
-    XmlForbidden = "xml.forbidden", "FF01",
-        "remove DTDs, custom entities and processing instructions";
+    /// Not in the declared encoding, or in an unknown one.
+    XmlEncoding = "xml.encoding", "FF01", "declare the encoding that the message has, such as UTF-8 or GB18030";
+    /// Document type or entity.
+    XmlForbidden = "xml.forbidden", "FF01", "remove DTDs and custom entities";
     /// The size, element or depth limit is exceeded.
     XmlTooLarge = "xml.too_large", "FF01", "split the message";
     /// Wrong message type for the endpoint.
     MessageUnexpected = "message.unexpected", "FF01", "send a supported message type and version";
     /// A required element is missing.
     ElementMissing = "element.missing", "FF01", "add the element";
+    /// An element that is optional in the schema is needed to execute the payment.
+    ElementRequired = "element.required", "CH21", "add the element";
     /// The element is not in the schema.
     ElementUnknown = "element.unknown", "FF01", "remove the element, or spell it as the schema does";
     /// The element is out of schema order.
@@ -58,7 +59,7 @@ fault_codes! {
     /// The element exceeds its maximum occurrences.
     ElementRepeated = "element.repeated", "FF01", "send the element once, or as often as the schema allows";
     /// The element is valid but unsupported.
-    ElementUnsupported = "element.unsupported", "NARR", "remove the element, or submit the payment at a branch";
+    ElementUnsupported = "element.unsupported", "AG03", "remove the element, or submit the payment at a branch";
     /// Text in a complex element, or children in a simple one.
     ElementContent = "element.content", "FF01", "match the element's content type in the schema";
     /// The attribute is not in the schema.
@@ -102,7 +103,7 @@ fault_codes! {
     /// The date is too far in the future.
     DateTooFar = "date.too_far", "DT01", "submit the payment closer to its execution date";
     /// A cross-element rule is violated.
-    RuleBroken = "rule.broken", "NARR", "resolve the conflict described in the detail";
+    RuleBroken = "rule.broken", "CH17", "resolve the conflict described in the detail";
     /// Statement balances and entries do not reconcile.
     StatementUnbalanced = "statement.unbalanced", "NARR", "correct the entries or the balances";
 }

@@ -2,19 +2,20 @@
 //!
 //! | message | module |
 //! |---|---|
-//! | `pain.001.001.09` customer credit transfer initiation | [`pain001`] |
+//! | `pain.001.001.09` and `.03` customer credit transfer initiation | [`pain001`] |
 //! | `pacs.008.001.08` FI-to-FI customer credit transfer | [`pacs008`] |
 //! | `pain.002.001.10`, `pacs.002.001.10` payment status report | [`status`] |
 //! | `camt.053.001.08` bank-to-customer statement | [`camt053`] |
 //!
 //! The same [`schema`] validates inbound and outbound messages. A [`MessageError`] rejects only its
-//! [`Scope`]: one transfer, one payment instruction, or the whole message. Unsupported elements are rejected
-//! (`element.unsupported`) rather than ignored, so no instruction is partially interpreted.
+//! [`Scope`]: one transfer, one payment instruction, or the whole message. An element that asks for something that the bank
+//! cannot do is rejected (`element.unsupported`), so no instruction is partially interpreted.
 
 pub mod camt053;
 pub mod common;
 pub mod date_time;
 pub mod error;
+mod normalize;
 pub mod pacs008;
 pub mod pain001;
 pub mod schema;

@@ -1,4 +1,4 @@
-//! `pain.001.001.09`: customer credit transfer initiation.
+//! `pain.001.001.09` and `pain.001.001.03`: customer credit transfer initiation.
 
 use jiff::civil::Date;
 
@@ -6,15 +6,15 @@ use crate::messages::DateWindow;
 use crate::messages::common::{
     ACCOUNT, AGENT, AMOUNT, Account, Agent, BEARER, CODED, COUNT, ChargeBearer, CodeChoice, DATE, DATE_TIME,
     ElementBuilder, ID, PARTY, PAYMENT_TYPE, Party, PaymentType, REMITTANCE, SUM, optional_text,
-    parse_document, read_remittance, required, required_date_time, required_money, required_text,
-    write_document, write_remittance,
+    parse_document, Remittance, required, required_date_time, required_money, required_text,
+    write_document,
 };
 use crate::messages::date_time::{IsoDateTime, parse_date};
 use crate::messages::error::{MessageError, MessageErrorCode, MessageErrors, Scope};
 use crate::messages::schema::{
-    Content, ElementDecl, Validation, Value, check, one, one_or_more, optional, unsupported, value,
+    Content, ElementDecl, Validation, Value, check, ignored, one, one_or_more, optional, unsupported, value,
 };
-use crate::messages::totals::{SeenIds, Totals, sum, validate_agents, validate_party_name};
+use crate::messages::totals::{SeenIds, Totals, sum, require_elements, validate_agents};
 use crate::messages::value::ExactDecimal;
 use crate::messages::xml::Element;
 use crate::money::Money;
@@ -23,6 +23,9 @@ use crate::money::Money;
 pub const NAMESPACE: &str = "urn:iso:std:iso:20022:tech:xsd:pain.001.001.09";
 /// Message name, as quoted in status reports.
 pub const NAME: &str = "pain.001.001.09";
+/// The namespace of the 2009 release, which is read but not written.
+const NAMESPACE_2009: &str = "urn:iso:std:iso:20022:tech:xsd:pain.001.001.03";
+const NAME_2009: &str = "pain.001.001.03";
 
 /// The message's schema.
 pub const SCHEMA: ElementDecl = one("Document", Content::Sequence(&[one("CstmrCdtTrfInitn", INITIATION)]));
@@ -30,43 +33,43 @@ pub const SCHEMA: ElementDecl = one("Document", Content::Sequence(&[one("CstmrCd
 const INITIATION: Content = Content::Sequence(&[
     one("GrpHdr", HEADER),
     one_or_more("PmtInf", INSTRUCTION),
-    unsupported("SplmtryData"),
+    ignored("SplmtryData"),
 ]);
 
 /// `GroupHeader85`.
 const HEADER: Content = Content::Sequence(&[
     one("MsgId", ID),
     one("CreDtTm", DATE_TIME),
-    unsupported("Authstn"),
+    ignored("Authstn"),
     one("NbOfTxs", COUNT),
     optional("CtrlSum", SUM),
     one("InitgPty", PARTY),
-    unsupported("FwdgAgt"),
+    ignored("FwdgAgt"),
 ]);
 
 /// `PaymentInstruction30`.
 const INSTRUCTION: Content = Content::Sequence(&[
     one("PmtInfId", ID),
-    one("PmtMtd", value(Value::Code(&["TRF"]))),
+    one("PmtMtd", value(Value::Code(&["TRF", "TRA", "CHK"]))),
     optional("BtchBookg", value(Value::Flag)),
     optional("NbOfTxs", COUNT),
     optional("CtrlSum", SUM),
     optional("PmtTpInf", PAYMENT_TYPE),
     one("ReqdExctnDt", Content::Choice(&[one("Dt", DATE), one("DtTm", DATE_TIME)])),
-    unsupported("PoolgAdjstmntDt"),
+    ignored("PoolgAdjstmntDt"),
     one("Dbtr", PARTY),
     one("DbtrAcct", ACCOUNT),
     one("DbtrAgt", AGENT),
-    unsupported("DbtrAgtAcct"),
-    unsupported("InstrForDbtrAgt"),
+    ignored("DbtrAgtAcct"),
+    ignored("InstrForDbtrAgt"),
     optional("UltmtDbtr", PARTY),
     optional("ChrgBr", BEARER),
-    unsupported("ChrgsAcct"),
-    unsupported("ChrgsAcctAgt"),
+    ignored("ChrgsAcct"),
+    ignored("ChrgsAcctAgt"),
     one_or_more("CdtTrfTxInf", TRANSFER),
 ]);
 
-/// `CreditTransferTransaction34`. Creditor and account are mandatory here because cheques are unsupported.
+/// `CreditTransferTransaction34`.
 const TRANSFER: Content = Content::Sequence(&[
     one("PmtId", PAYMENT_ID),
     optional("PmtTpInf", PAYMENT_TYPE),
@@ -76,24 +79,24 @@ const TRANSFER: Content = Content::Sequence(&[
     unsupported("ChqInstr"),
     optional("UltmtDbtr", PARTY),
     optional("IntrmyAgt1", AGENT),
-    unsupported("IntrmyAgt1Acct"),
-    unsupported("IntrmyAgt2"),
-    unsupported("IntrmyAgt2Acct"),
-    unsupported("IntrmyAgt3"),
-    unsupported("IntrmyAgt3Acct"),
+    ignored("IntrmyAgt1Acct"),
+    ignored("IntrmyAgt2"),
+    ignored("IntrmyAgt2Acct"),
+    ignored("IntrmyAgt3"),
+    ignored("IntrmyAgt3Acct"),
     optional("CdtrAgt", AGENT),
-    unsupported("CdtrAgtAcct"),
-    one("Cdtr", PARTY),
-    one("CdtrAcct", ACCOUNT),
+    ignored("CdtrAgtAcct"),
+    optional("Cdtr", PARTY),
+    optional("CdtrAcct", ACCOUNT),
     optional("UltmtCdtr", PARTY),
-    unsupported("InstrForCdtrAgt"),
-    unsupported("InstrForDbtrAgt"),
+    ignored("InstrForCdtrAgt"),
+    ignored("InstrForDbtrAgt"),
     optional("Purp", CODED),
-    unsupported("RgltryRptg"),
-    unsupported("Tax"),
-    unsupported("RltdRmtInf"),
+    ignored("RgltryRptg"),
+    ignored("Tax"),
+    ignored("RltdRmtInf"),
     optional("RmtInf", REMITTANCE),
-    unsupported("SplmtryData"),
+    ignored("SplmtryData"),
 ]);
 
 const PAYMENT_ID: Content = Content::Sequence(&[
@@ -133,11 +136,11 @@ pub struct Transfer {
     pub end_to_end_id: String,
     /// Unique end-to-end transaction reference (UUID v4).
     pub uetr: Option<String>,
-    /// Payment type, unless set on the instruction.
+    /// Payment type; overrides the instruction's.
     pub payment_type: Option<PaymentType>,
     /// Amount; always positive.
     pub amount: Money,
-    /// Charge bearer, unless set on the instruction.
+    /// Charge bearer; overrides the instruction's.
     pub charge_bearer: Option<ChargeBearer>,
     /// Ultimate debtor.
     pub ultimate_debtor: Option<Party>,
@@ -153,8 +156,8 @@ pub struct Transfer {
     pub ultimate_creditor: Option<Party>,
     /// Purpose, such as `SALA` for salary.
     pub purpose: Option<CodeChoice>,
-    /// Unstructured remittance information, at most 140 characters per line.
-    pub remittance: Vec<String>,
+    /// Remittance information.
+    pub remittance: Remittance,
 }
 
 /// Transfers from one account on one day: `PmtInf`.
@@ -211,6 +214,8 @@ pub struct RejectedInstruction {
 /// A `CstmrCdtTrfInitn` message.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Initiation {
+    /// The message name with its version, such as [`NAME`].
+    pub name: &'static str,
     /// Message ID, assigned by the sender.
     pub message_id: String,
     /// Creation time.
@@ -233,14 +238,15 @@ impl Initiation {
 
 /// Parses a message into valid and rejected parts. `Err` rejects the whole message.
 pub fn read(bytes: &[u8], window: DateWindow) -> Result<Initiation, MessageErrors> {
-    let document = parse_document(bytes, NAMESPACE)?;
+    let document = parse_document(bytes, &[NAMESPACE, NAMESPACE_2009], &SCHEMA)?;
     let mut validation = check(&document.root, &SCHEMA);
     let body = required(&document.root, "CstmrCdtTrfInitn").map_err(MessageErrors::from)?;
     validate(body, Some(window), &mut validation);
     if let Some(errors) = validation.take(Scope::Message) {
         return Err(errors);
     }
-    Ok(initiation(body, &mut validation)?)
+    let name = if document.namespace == NAMESPACE { NAME } else { NAME_2009 };
+    Ok(initiation(body, name, &mut validation)?)
 }
 
 /// Applies cross-element rules. Dates are checked only if a window is given.
@@ -266,21 +272,20 @@ fn validate(body: &Element, window: Option<DateWindow>, validation: &mut Validat
         if let Some((code, detail)) = day.and_then(|day| window?.check_execution(day.day())) {
             validation.push(MessageError { path: format!("{path}/ReqdExctnDt"), code, detail, scope });
         }
-        validate_agents(batch, &["DbtrAgt"], &path, scope, validation);
+        if batch.text_at(&["PmtMtd"]) == Some("CHK") {
+            let (code, detail) = (MessageErrorCode::ElementUnsupported, "cheques are not issued".into());
+            validation.push(MessageError { path: format!("{path}/PmtMtd"), code, detail, scope });
+        }
+        // The debtor's bank receives the file, so it need not be identified.
+        if batch.child("DbtrAgt").is_some_and(|agent| Agent::read(agent).is_ok_and(|it| !it.is_anonymous())) {
+            validate_agents(batch, &["DbtrAgt"], &path, scope, validation);
+        }
         for (t, transfer) in batch.children_named("CdtTrfTxInf").enumerate() {
             let path = format!("{path}/CdtTrfTxInf[{}]", t + 1);
             let scope = Scope::Transfer(n, t);
             seen.check(transfer, &path, scope, validation);
             validate_agents(transfer, &["IntrmyAgt1", "CdtrAgt"], &path, scope, validation);
-            validate_party_name(transfer, "Cdtr", &path, scope, validation);
-            // ISO 20022 allows these elements on the instruction or the transfer, but not both.
-            for name in ["PmtTpInf", "UltmtDbtr", "ChrgBr"] {
-                if transfer.child(name).is_some() && batch.child(name).is_some() {
-                    let detail = "already set on the payment instruction".into();
-                    let code = MessageErrorCode::RuleBroken;
-                    validation.push(MessageError { path: format!("{path}/{name}"), code, detail, scope });
-                }
-            }
+            require_elements(transfer, &[&["Cdtr", "Nm"], &["CdtrAcct"]], &path, scope, validation);
         }
     }
     let header = body.child("GrpHdr");
@@ -289,7 +294,7 @@ fn validate(body: &Element, window: Option<DateWindow>, validation: &mut Validat
     }
 }
 
-fn initiation(body: &Element, validation: &mut Validation) -> Result<Initiation, MessageError> {
+fn initiation(body: &Element, name: &'static str, validation: &mut Validation) -> Result<Initiation, MessageError> {
     let header = required(body, "GrpHdr")?;
     let (mut instructions, mut rejected) = (Vec::new(), Vec::new());
     for (n, batch) in body.children_named("PmtInf").enumerate() {
@@ -303,6 +308,7 @@ fn initiation(body: &Element, validation: &mut Validation) -> Result<Initiation,
         }
     }
     Ok(Initiation {
+        name,
         message_id: required_text(header, "MsgId")?,
         created: required_date_time(header, "CreDtTm")?,
         initiating_party: Party::read(required(header, "InitgPty")?)?,
@@ -364,7 +370,7 @@ fn transfer(element: &Element) -> Result<Transfer, MessageError> {
         creditor_account: Account::read(required(element, "CdtrAcct")?)?,
         ultimate_creditor: party("UltmtCdtr")?,
         purpose: element.child("Purp").map(CodeChoice::read).transpose()?,
-        remittance: read_remittance(element),
+        remittance: Remittance::read(element),
     })
 }
 
@@ -426,6 +432,6 @@ fn write_transfer(transfer: &Transfer) -> Element {
         .push(transfer.creditor_account.write("CdtrAcct"))
         .optional(transfer.ultimate_creditor.as_ref().map(|party| party.write("UltmtCdtr")))
         .optional(transfer.purpose.as_ref().map(|purpose| purpose.write("Purp")))
-        .optional(write_remittance(&transfer.remittance))
+        .optional(transfer.remittance.write())
         .build()
 }

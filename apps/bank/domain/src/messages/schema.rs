@@ -1,7 +1,7 @@
 //! Declarative message schemas and their validator, used for both parsing and serialization.
 //!
-//! Unsupported ISO 20022 elements are declared as [`Content::Unsupported`] to distinguish them from unknown
-//! ones.
+//! Elements that only inform are [`Content::Ignored`]. Those that ask for something that the bank cannot do are
+//! [`Content::Unsupported`].
 
 use std::collections::BTreeMap;
 
@@ -24,6 +24,8 @@ pub enum Content {
         /// Whether zero is allowed: true for balances, false for payments.
         zero: bool,
     },
+    /// Accepted with any content, and not interpreted.
+    Ignored,
     /// Valid in ISO 20022 but unsupported.
     Unsupported,
 }
@@ -64,6 +66,11 @@ pub const fn zero_or_more(name: &'static str, content: Content) -> ElementDecl {
 /// At most `max_occurs` times.
 pub const fn up_to(max_occurs: usize, name: &'static str, content: Content) -> ElementDecl {
     ElementDecl { name, min_occurs: 0, max_occurs, content }
+}
+
+/// An element that does not affect how a payment is executed.
+pub const fn ignored(name: &'static str) -> ElementDecl {
+    zero_or_more(name, Content::Ignored)
 }
 
 /// An unsupported element.
@@ -180,7 +187,7 @@ impl<'a> Validator<'a> {
         if let Some(name) = element.unknown_attributes.first() {
             self.report(MessageErrorCode::AttributeUnknown, format!("attribute {}", quote(name)));
         }
-        if element.currency.is_some() && !matches!(content, Content::Amount { .. } | Content::Unsupported) {
+        if element.currency.is_some() && !matches!(content, Content::Amount { .. } | Content::Ignored | Content::Unsupported) {
             self.report(MessageErrorCode::AttributeUnknown, "attribute \"Ccy\"".into());
         }
         match content {
@@ -202,6 +209,7 @@ impl<'a> Validator<'a> {
                 self.no_children(element);
                 self.amount(element, zero);
             }
+            Content::Ignored => {}
             Content::Unsupported => {
                 self.report(MessageErrorCode::ElementUnsupported, "unsupported element".into());
             }

@@ -131,22 +131,19 @@ pub(crate) fn validate_agents(
     }
 }
 
-/// Requires a debtor or creditor to have a name.
-pub(crate) fn validate_party_name(
+/// Requires elements, given as paths, that the schema makes optional.
+pub(crate) fn require_elements(
     parent: &Element,
-    name: &str,
+    required: &[&[&str]],
     path: &str,
     scope: Scope,
     validation: &mut Validation,
 ) {
-    if let Some(party) = parent.child(name)
-        && party.child("Nm").is_none()
-    {
-        let detail = "the party name is required".into();
+    for names in required.iter().filter(|names| parent.text_at(names).is_none()) {
         validation.push(MessageError {
-            path: format!("{path}/{name}/Nm"),
-            code: MessageErrorCode::ElementMissing,
-            detail,
+            path: format!("{path}/{}", names.join("/")),
+            code: MessageErrorCode::ElementRequired,
+            detail: "the payment cannot be executed without it".into(),
             scope,
         });
     }

@@ -10,7 +10,7 @@ use crate::money::{Currency, Money};
 pub enum Value {
     /// Non-blank text with a maximum length.
     Text(usize),
-    /// An external code of `A-Z 0-9` with a maximum length.
+    /// A code of an external code set, with a maximum length.
     External(usize),
     /// An enumeration.
     Code(&'static [&'static str]),
@@ -51,12 +51,7 @@ impl Value {
             return Err((MessageErrorCode::ValuePattern, "a character that XML does not allow".into()));
         }
         match self {
-            Self::Text(max) => check_length(text, max),
-            Self::External(max) => {
-                check_length(text, max)?;
-                let upper = |b: u8| b.is_ascii_uppercase() || b.is_ascii_digit();
-                pattern(text.bytes().all(upper), text, "A-Z and 0-9")
-            }
+            Self::Text(max) | Self::External(max) => check_length(text, max),
             Self::Code(list) if list.contains(&text) => Ok(()),
             Self::Code(list) => Err((
                 MessageErrorCode::ValueCode,
@@ -183,8 +178,8 @@ pub(crate) fn amount(text: &str, code: &str) -> Result<Money, ValueError> {
     if number.coefficient < 0 {
         return Err((MessageErrorCode::ValueNumber, "amount must not be negative".into()));
     }
-    let written = text.split_once('.').map_or(0, |(_, fraction)| fraction.len());
-    if written > usize::from(currency.decimals()) {
+    let written = number.scale;
+    if written > u32::from(currency.decimals()) {
         let detail =
             format!("{} has {written} decimals, {currency} has {}", quote(text), currency.decimals());
         return Err((MessageErrorCode::AmountDecimals, detail));
@@ -314,7 +309,7 @@ mod tests {
             (Value::Text(4), "四川省农信", MessageErrorCode::ValueTooLong),
             (Value::Text(4), " \n", MessageErrorCode::ValueEmpty),
             (Value::Text(4), "a\u{1}", MessageErrorCode::ValuePattern),
-            (Value::External(4), "Sala", MessageErrorCode::ValuePattern),
+            (Value::External(4), "SALARY", MessageErrorCode::ValueTooLong),
             (Value::Code(&["TRF"]), "CHK", MessageErrorCode::ValueCode),
             (Value::Count, "0000000000000001", MessageErrorCode::ValuePattern),
             (Value::Count, "-1", MessageErrorCode::ValuePattern),
@@ -340,14 +335,13 @@ mod tests {
     #[test]
     fn parses_amounts_exactly() {
         for (text, code, minor) in
-            [("10.5", "CNY", 1050), ("0.01", "CNY", 1), ("7", "JPY", 7), ("1.005", "KWD", 1005)]
+            [("10.5", "CNY", 1050), ("0.01000", "CNY", 1), ("7", "JPY", 7), ("1.005", "KWD", 1005)]
         {
             assert_eq!(amount(text, code).unwrap().minor, minor, "{text} {code}");
         }
         for (text, code, violation) in [
             ("1.005", "CNY", MessageErrorCode::AmountDecimals),
-            ("1.000", "CNY", MessageErrorCode::AmountDecimals),
-            ("1.0", "JPY", MessageErrorCode::AmountDecimals),
+            ("1.10", "JPY", MessageErrorCode::AmountDecimals),
             ("-1", "CNY", MessageErrorCode::ValueNumber),
             ("1,5", "CNY", MessageErrorCode::ValueNumber),
             ("NaN", "CNY", MessageErrorCode::ValueNumber),

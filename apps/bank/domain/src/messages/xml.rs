@@ -1,10 +1,12 @@
-//! Hardened XML parser and writer: UTF-8, a single namespace, and limits on size, elements and depth.
+//! Hardened XML parser and writer, with limits on size, elements and depth.
 //!
-//! DTDs, custom entities and processing instructions are rejected, which prevents XXE and entity expansion
-//! ("billion laughs").
+//! It reads the one `Document` element of a file, and skips any envelope and business header around it. DTDs and custom
+//! entities are rejected, which prevents XXE and entity expansion ("billion laughs").
 
+use std::borrow::Cow;
 use std::fmt::Write as _;
 
+use encoding_rs::{Encoding, UTF_8};
 use quick_xml::XmlVersion;
 use quick_xml::escape::escape;
 use quick_xml::events::{BytesDecl, BytesRef, BytesStart, Event};
@@ -25,8 +27,8 @@ const ATTRIBUTES_MAX: usize = 32;
 /// Maximum length of a parser error, which may quote unbounded input.
 const DETAIL_CHARS_MAX: usize = 200;
 
-/// Namespace of ignorable attributes such as `schemaLocation`.
-const SCHEMA_INSTANCE: &str = "http://www.w3.org/2001/XMLSchema-instance";
+/// The XML declaration, if there is one, ends within this many bytes.
+const DECLARATION_BYTES_MAX: usize = 200;
 
 /// An XML element, with namespace prefixes resolved.
 #[derive(Clone, PartialEq, Eq)]
@@ -116,17 +118,32 @@ pub fn parse(bytes: &[u8]) -> Result<Document, MessageErrors> {
         let detail = format!("{} bytes exceed the limit of {BYTES_MAX}", bytes.len());
         return Err(xml_error(MessageErrorCode::XmlTooLarge, detail));
     }
-    let text = std::str::from_utf8(bytes).map_err(|error| {
-        xml_error(MessageErrorCode::XmlEncoding, format!("byte {} is not UTF-8", error.valid_up_to()))
-    })?;
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
+    let text = decode(bytes)?;
     if let Some(at) = text.find(|c| !is_allowed(c)) {
         return Err(xml_error(
             MessageErrorCode::XmlMalformed,
             format!("a character that XML does not allow at byte {at}"),
         ));
     }
-    Parser::default().run(text)
+    Parser::default().run(&text)
+}
+
+/// Decodes by the byte order mark, or else by the declared encoding (XML 1.0, appendix F).
+fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, MessageErrors> {
+    let invalid = |detail| xml_error(MessageErrorCode::XmlEncoding, detail);
+    let declared = || {
+        let head = String::from_utf8_lossy(&bytes[..bytes.len().min(DECLARATION_BYTES_MAX)]);
+        let declaration = head.strip_prefix("<?xml").and_then(|rest| rest.split("?>").next());
+        let Some(label) = declaration.and_then(|it| it.split_once("encoding")?.1.split(['"', '\'']).nth(1)) else {
+            return Ok(UTF_8);
+        };
+        // A declaration that is readable as ASCII is not in UTF-16, whatever it states.
+        let encoding = Encoding::for_label_no_replacement(label.as_bytes()).map(Encoding::output_encoding);
+        encoding.ok_or_else(|| invalid(format!("the encoding {} is unknown", quote(label))))
+    };
+    let (encoding, mark) = Encoding::for_bom(bytes).map_or_else(|| declared().map(|it| (it, 0)), Ok)?;
+    let text = encoding.decode_without_bom_handling_and_without_replacement(&bytes[mark..]);
+    text.ok_or_else(|| invalid(format!("the bytes are not valid {}", encoding.name())))
 }
 
 /// Characters of XML 1.0 (production `Char`).
@@ -149,6 +166,10 @@ struct Parser {
     open: Vec<Element>,
     root: Option<Element>,
     elements: usize,
+    /// The number of open elements around the document.
+    envelopes: usize,
+    /// The number of open elements within supplementary data, which can have any content.
+    skipped: usize,
 }
 
 impl Parser {
@@ -159,18 +180,12 @@ impl Parser {
         loop {
             let (resolved, event) = reader.read_resolved_event().map_err(malformed)?;
             match event {
-                Event::Start(start) => {
-                    let element = self.begin(&resolved, &start)?;
-                    self.open.push(element);
-                }
+                Event::Start(start) => self.begin(&resolved, &start)?,
                 Event::Empty(start) => {
-                    let element = self.begin(&resolved, &start)?;
-                    self.close(element);
+                    self.begin(&resolved, &start)?;
+                    self.close()?;
                 }
-                Event::End(_) => {
-                    let element = self.open.pop().ok_or_else(|| malformed("unmatched end tag"))?;
-                    self.close(element);
-                }
+                Event::End(_) => self.close()?,
                 Event::Text(text) => self.text(&text.xml10_content())?,
                 Event::CData(text) => self.text(&text.xml10_content())?,
                 Event::GeneralRef(reference) => {
@@ -179,28 +194,24 @@ impl Parser {
                 }
                 Event::Decl(declaration) if first => check_declaration(&declaration)?,
                 Event::Decl(_) => return Err(malformed("an XML declaration that is not at the beginning")),
-                Event::Comment(_) => {}
+                Event::Comment(_) | Event::PI(_) => {}
                 Event::DocType(_) => {
                     return Err(xml_error(MessageErrorCode::XmlForbidden, "a document type".into()));
-                }
-                Event::PI(_) => {
-                    return Err(xml_error(MessageErrorCode::XmlForbidden, "a processing instruction".into()));
                 }
                 Event::Eof => break,
             }
             first = false;
         }
         match (self.root, self.namespace) {
-            (Some(root), Some(namespace)) if self.open.is_empty() => Ok(Document { namespace, root }),
-            _ => Err(malformed("the document ends before its root element does")),
+            _ if self.elements == 0 || self.envelopes + self.open.len() > 0 => {
+                Err(malformed("the document ends before its root element does"))
+            }
+            (Some(root), Some(namespace)) => Ok(Document { namespace, root }),
+            _ => Err(xml_error(MessageErrorCode::MessageUnexpected, "there is no element Document".into())),
         }
     }
 
-    fn begin(
-        &mut self,
-        resolved: &ResolveResult<'_>,
-        start: &BytesStart<'_>,
-    ) -> Result<Element, MessageErrors> {
+    fn begin(&mut self, resolved: &ResolveResult<'_>, start: &BytesStart<'_>) -> Result<(), MessageErrors> {
         self.elements += 1;
         if self.elements > ELEMENTS_MAX {
             return Err(xml_error(
@@ -208,17 +219,26 @@ impl Parser {
                 format!("more than {ELEMENTS_MAX} elements"),
             ));
         }
-        if self.open.len() >= DEPTH_MAX {
+        if self.envelopes + self.open.len() + self.skipped >= DEPTH_MAX {
             return Err(xml_error(
                 MessageErrorCode::XmlTooLarge,
                 format!("elements nest deeper than {DEPTH_MAX}"),
             ));
         }
-        if self.root.is_some() {
-            return Err(malformed("a second root element"));
-        }
         let local = start.local_name();
         let name = local.into_inner();
+        if self.open.is_empty() {
+            if self.elements > 1 && self.envelopes == 0 || self.root.is_some() && name == "Document" {
+                return Err(malformed("a second root element or document"));
+            }
+            if name != "Document" {
+                self.envelopes += 1;
+                return Ok(());
+            }
+        } else if self.open.last().is_some_and(|parent| &*parent.name == "Envlp") {
+            self.skipped += 1;
+            return Ok(());
+        }
         let ResolveResult::Bound(Namespace(namespace)) = resolved else {
             let detail = format!("element {} has no namespace", quote(name));
             return Err(xml_error(MessageErrorCode::MessageUnexpected, detail));
@@ -245,41 +265,40 @@ impl Parser {
             }
             let harmless = key == "xmlns"
                 || key.starts_with("xmlns:")
-                || self.open.is_empty() && is_schema_attribute(key, start);
+                || key.starts_with("xsi:")
+                || key.ends_with(":schemaLocation");
             if key == "Ccy" {
                 element.currency = Some(value.as_ref().into());
             } else if !harmless {
                 element.unknown_attributes.push(key.into());
             }
         }
-        Ok(element)
+        self.open.push(element);
+        Ok(())
     }
 
-    fn close(&mut self, element: Element) {
-        match self.open.last_mut() {
-            Some(parent) => parent.children.push(element),
-            None => self.root = Some(element),
+    fn close(&mut self) -> Result<(), MessageErrors> {
+        if self.skipped > 0 {
+            self.skipped -= 1;
+        } else if let Some(element) = self.open.pop() {
+            match self.open.last_mut() {
+                Some(parent) => parent.children.push(element),
+                None => self.root = Some(element),
+            }
+        } else {
+            self.envelopes = self.envelopes.checked_sub(1).ok_or_else(|| malformed("unmatched end tag"))?;
         }
+        Ok(())
     }
 
     fn text(&mut self, text: &str) -> Result<(), MessageErrors> {
         match self.open.last_mut() {
             Some(element) => element.text.push_str(text),
-            None if text.chars().all(char::is_whitespace) => {}
+            None if self.envelopes > 0 || text.chars().all(char::is_whitespace) => {}
             None => return Err(malformed("text outside the root element")),
         }
         Ok(())
     }
-}
-
-/// True for attributes like `xsi:schemaLocation`, whose prefix the root itself binds to the schema namespace.
-fn is_schema_attribute(key: &str, root: &BytesStart<'_>) -> bool {
-    let Some((prefix, _)) = key.split_once(':') else { return false };
-    let declaration = format!("xmlns:{prefix}");
-    root.attributes()
-        .with_checks(false)
-        .flatten()
-        .any(|bound| bound.key.into_inner() == declaration && bound.value == SCHEMA_INSTANCE)
 }
 
 fn check_declaration(declaration: &BytesDecl<'_>) -> Result<(), MessageErrors> {
@@ -287,15 +306,7 @@ fn check_declaration(declaration: &BytesDecl<'_>) -> Result<(), MessageErrors> {
     if version != "1.0" {
         return Err(malformed(format!("XML version {}", quote(&version))));
     }
-    match declaration.encoding() {
-        None => Ok(()),
-        Some(Ok(name)) if name.eq_ignore_ascii_case("utf-8") => Ok(()),
-        Some(Ok(name)) => Err(xml_error(
-            MessageErrorCode::XmlEncoding,
-            format!("the encoding is declared as {}", quote(&name)),
-        )),
-        Some(Err(error)) => Err(malformed(error)),
-    }
+    Ok(())
 }
 
 /// Resolves a predefined entity or a numeric character reference.

@@ -22,6 +22,8 @@ pub struct Accrual {
     until: Date,
     /// Interest for days with a known rate, plus the remainder carried from the previous period.
     exact: Interest,
+    /// Interest that the customer owes for overdrawn days. It is never netted against `exact`.
+    overdraft: Interest,
     /// Accumulated balance (minor units × days) per tier, priced at the settlement day's rate.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     minor_days: Vec<i128>,
@@ -38,6 +40,8 @@ pub struct AccrualParts {
     pub until: Date,
     /// Interest for days with a known rate, plus the carried remainder.
     pub exact: Interest,
+    /// Interest owed for overdrawn days, plus its carried remainder.
+    pub overdraft: Interest,
     /// Accumulated balance (minor units × days) per tier that awaits the settlement day's rate.
     pub minor_days: Vec<i128>,
 }
@@ -53,7 +57,9 @@ pub struct SettledInterest {
     pub interest: Money,
     /// Withholding tax.
     pub tax: Money,
-    /// Interest net of tax. Negative under a negative rate.
+    /// Overdraft interest of the period, positive if the customer owes it.
+    pub overdraft: Money,
+    /// Interest less tax and overdraft interest.
     pub net: Money,
     /// Interest not yet posted through [`Accrual::book`].
     pub unbooked: Money,
@@ -62,7 +68,7 @@ pub struct SettledInterest {
 impl Accrual {
     /// Starts an empty accrual; `on` is the first interest-bearing day.
     pub fn start(on: Date, currency: Currency) -> Self {
-        Self { currency, from: on, until: on, exact: Interest::ZERO, minor_days: Vec::new(), booked_minor: 0 }
+        Self { currency, from: on, until: on, exact: Interest::ZERO, overdraft: Interest::ZERO, minor_days: Vec::new(), booked_minor: 0 }
     }
 
     /// Starts an account's first accrual.
@@ -72,14 +78,14 @@ impl Accrual {
 
     /// Restores an accrual from storage.
     pub fn from_parts(parts: AccrualParts, currency: Currency) -> Self {
-        let AccrualParts { from, until, exact, minor_days } = parts;
-        Self { currency, from, until, exact, minor_days, booked_minor: 0 }
+        let AccrualParts { from, until, exact, overdraft, minor_days } = parts;
+        Self { currency, from, until, exact, overdraft, minor_days, booked_minor: 0 }
     }
 
     /// Returns the storage representation.
     pub fn parts(&self) -> AccrualParts {
-        let Self { from, until, exact, .. } = *self;
-        AccrualParts { from, until, exact, minor_days: self.minor_days.clone() }
+        let Self { from, until, exact, overdraft, .. } = *self;
+        AccrualParts { from, until, exact, overdraft, minor_days: self.minor_days.clone() }
     }
 
     /// Currency.
@@ -137,16 +143,15 @@ impl Accrual {
         let days = terms.day_count.days_within(self.from, self.until, to);
         if days != 0 {
             let (rates, overdraft) = resolved.rates(self.until)?;
-            let mut add = |minor: i64, rate| -> Result<(), RuleError> {
-                let minor_days = i128::from(minor) * i128::from(days);
-                self.exact = self.exact.plus(Interest::earned(minor_days, rate, terms.day_count.year())?)?;
+            let add = |sum: &mut Interest, minor: i128, rate| -> Result<(), RuleError> {
+                *sum = sum.plus(Interest::earned(minor * i128::from(days), rate, terms.day_count.year())?)?;
                 Ok(())
             };
             if interest_base < 0 {
-                add(interest_base, overdraft)?;
+                add(&mut self.overdraft, -i128::from(interest_base), overdraft)?;
             } else {
                 terms.rate.for_each_tier(interest_base, |tier, minor| {
-                    add(minor, *rates.get(tier).ok_or(RuleError::TiersChanged)?)
+                    add(&mut self.exact, minor.into(), *rates.get(tier).ok_or(RuleError::TiersChanged)?)
                 })?;
             }
         }
@@ -178,7 +183,12 @@ impl Accrual {
         Ok(())
     }
 
-    /// Returns the exact accrued interest, treating `on` as the settlement day for rate fixing.
+    /// The exact overdraft interest that has accrued.
+    pub fn overdraft(&self) -> Interest {
+        self.overdraft
+    }
+
+    /// Returns the exact accrued credit interest, treating `on` as the settlement day for rate fixing.
     pub fn value(&self, on: Date, resolved: &ResolvedRates<'_>) -> Result<Interest, RuleError> {
         if self.minor_days.is_empty() {
             return Ok(self.exact);
@@ -226,19 +236,22 @@ impl Accrual {
         let tax_minor = percentage_of(interest_minor.max(0), resolved.tax(rate_date)?)?;
         let interest = Money::new(interest_minor, self.currency);
         let tax = Money::new(tax_minor, self.currency);
+        let overdraft = Money::new(self.overdraft.rounded()?, self.currency);
         let settled = SettledInterest {
             from: self.from,
             until,
             interest,
             tax,
-            net: interest.checked_sub(tax)?,
+            overdraft,
+            net: interest.checked_sub(tax)?.checked_sub(overdraft)?,
             unbooked: interest.checked_sub(Money::new(self.booked_minor, self.currency))?,
         };
-        let carried = match resolved.terms.remainder {
-            Remainder::Carried => value.minus(Interest::from_minor(interest_minor))?,
-            Remainder::Dropped => Interest::ZERO,
+        let carried = |exact: Interest, settled: Money| match resolved.terms.remainder {
+            Remainder::Carried => exact.minus(Interest::from_minor(settled.minor)),
+            Remainder::Dropped => Ok(Interest::ZERO),
         };
-        *self = Self { exact: carried, ..Self::start(until, self.currency) };
+        let (exact, overdraft) = (carried(value, interest)?, carried(self.overdraft, overdraft)?);
+        *self = Self { exact, overdraft, ..Self::start(until, self.currency) };
         Ok(settled)
     }
 }

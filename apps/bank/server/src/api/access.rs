@@ -35,6 +35,8 @@ use crate::tasks::task::Task;
 
 /// Most transfers in one request of an officer: each takes its own transaction.
 const OFFICER_BATCH_MAX: usize = 200;
+/// Leaves room for customers' requests in the unit's queue.
+const BATCH_MAX: usize = 1_000;
 
 /// A principal's access to the unit of one request.
 pub(super) struct Access {
@@ -79,6 +81,24 @@ impl Deref for Access {
 }
 
 impl Access {
+    /// The claims that identify the principal, for work that is executed later.
+    pub(super) fn stored_claims(&self) -> serde_json::Value {
+        let claims = self.principal.claims();
+        serde_json::json!({"sub": claims.sub, "exp": 0, "principal_type": claims.text("principal_type"), "member": claims.text("member")})
+    }
+
+    /// The access of an earlier request's principal. It has no scope and no path, so it can only submit instructions.
+    pub(super) fn of_stored_claims(state: &Arc<ApiState>, context: &UnitContext, claims: serde_json::Value) -> Result<Self, Failure> {
+        let claims = serde_json::from_value(claims).map_err(|error| internal_error(&error))?;
+        let (principal, routing) = (Principal::new(Arc::new(claims)).map_err(Failure::Rejected)?, Routing::new(context.clone()));
+        Ok(Self { state: Arc::clone(state), context: context.clone(), routing, principal, uri: Uri::default() })
+    }
+
+    /// The most instructions that [`Self::submit_all`] should get at once.
+    pub(super) fn batch_max(&self) -> usize {
+        if self.is_officer() { OFFICER_BATCH_MAX } else { BATCH_MAX }
+    }
+
     /// The member to which results that span members must be restricted. `None` for the centre, and for customers, who
     /// reach only their own data.
     pub(crate) fn member_filter(&self) -> Option<&str> {

@@ -6,7 +6,7 @@ use axum::extract::{Path, State};
 use dujiang_bank_domain::messages::camt053::{
     self, Balance, Details, Entry, Statement, Statements, TransactionCode,
 };
-use dujiang_bank_domain::messages::common::Account;
+use dujiang_bank_domain::messages::common::{Account, CodeChoice};
 use dujiang_bank_domain::{AccountNumber, BankCode, Currency, Money};
 use dujiang_sdk::{BoundStatement, Code, Failure, Rejection, Transaction, TransactionBody};
 use jiff::civil::Date;
@@ -20,7 +20,9 @@ use crate::clearing::iso20022::{message_header, party};
 use crate::common::errors::account_not_found;
 use crate::common::input;
 use crate::common::rows::currency_of;
+use crate::ledger::details::PaymentDetails;
 use crate::ledger::posting::PostingKind;
+use crate::operations::payments::status::reason;
 
 /// Maximum entries per statement, to keep the message size acceptable to recipients.
 const ENTRIES_MAX: i64 = 20_000;
@@ -37,19 +39,23 @@ const ACCOUNT: &str = "
             sum(amount_minor) FILTER (WHERE booking_day > $2)::bigint AS since_closing
         FROM entries WHERE account = $1 AND booking_day >= $2) AS later
     WHERE account = $1";
-/// Entries with their interbank counterparty and exchange rates.
+/// Entries with their payment, which for a return is the returned one, its parties and exchange rates.
 const ENTRIES: &str = "
-    SELECT entries.amount_minor, entries.value_day, posting, kind, text, postings.account, to_account,
-        reverses IS NOT NULL AS is_reversal,
-        kind IN ('time_deposit', 'time_deposit_paid') AND EXISTS (SELECT FROM accounts
-            WHERE account IN (postings.account, to_account) AND split_part(product, '.', 1) = 'notice') AS at_notice,
-        payments_out.creditor, payments_out.creditor_account, payments_in.debtor, payments_in.debtor_account,
-        coalesce(payments_out.end_to_end_id, payments_in.end_to_end_id) AS end_to_end_id,
-        nullif(concat_ws(', ', '1 ' || postings.currency || ' = ' || bought_at || ' CNY',
-            '1 ' || (SELECT currency FROM accounts WHERE account = to_account AND sold_at IS NOT NULL)
+    SELECT entries.amount_minor, entries.value_day, booked.posting, booked.kind, booked.reverses IS NOT NULL AS is_reversal,
+        payment.text, payment.details, payment.account, payment.to_account, payment.reason,
+        booked.kind IN ('time_deposit', 'time_deposit_paid') AND EXISTS (SELECT FROM accounts
+            WHERE account IN (payment.account, payment.to_account) AND split_part(product, '.', 1) = 'notice') AS at_notice,
+        (SELECT name FROM accounts JOIN customers USING (customer) WHERE accounts.account = payment.account) AS holder,
+        coalesce(creditor, (SELECT name FROM accounts JOIN customers USING (customer) WHERE accounts.account = payment.to_account)) AS creditor,
+        creditor_account, debtor, debtor_account, coalesce(payments_out.end_to_end_id, payments_in.end_to_end_id) AS end_to_end_id,
+        nullif(concat_ws(', ', '1 ' || payment.currency || ' = ' || bought_at || ' CNY',
+            '1 ' || (SELECT currency FROM accounts WHERE account = payment.to_account AND sold_at IS NOT NULL)
                 || ' = ' || sold_at || ' CNY'), '') AS rates
-    FROM entries JOIN postings USING (posting)
-        LEFT JOIN payments_out USING (posting) LEFT JOIN payments_in USING (posting) LEFT JOIN exchanges USING (posting)
+    FROM entries JOIN postings AS booked USING (posting)
+        JOIN postings AS payment
+            ON payment.posting = CASE WHEN booked.kind IN ('transit_return', 'payment_return') THEN booked.reverses ELSE booked.posting END
+        LEFT JOIN payments_out ON payments_out.posting = payment.posting LEFT JOIN payments_in ON payments_in.posting = payment.posting
+        LEFT JOIN exchanges ON exchanges.posting = payment.posting
     WHERE entries.account = $1 AND entries.booking_day = $2 ORDER BY entry LIMIT $3";
 
 struct GetStatement {
@@ -120,29 +126,38 @@ impl GetStatement {
             // Without hyphens, to fit ISO 20022's 35 characters.
             servicer_reference: Some(posting.simple().to_string()),
             code: code(kind, minor > 0, row.try_get("at_notice")?),
-            details: Some(self.details(row)?),
+            details: Some(details(row, kind)?),
             info: row.try_get("rates")?,
         })
     }
+}
 
-    /// Counterparty and remittance information.
-    fn details(&self, row: &Row) -> Result<Details, Failure> {
-        let own = self.account.to_string();
-        let (from, to): (&str, Option<&str>) = (row.try_get("account")?, row.try_get("to_account")?);
-        let debtor: Option<&str> = row.try_get("debtor_account")?;
-        let creditor: Option<&str> = row.try_get("creditor_account")?;
-        let other = |number: Option<&str>| number.filter(|number| *number != own).map(Account::proprietary);
-        let text: &str = row.try_get("text")?;
-        Ok(Details {
-            end_to_end_id: row.try_get("end_to_end_id")?,
-            debtor: row.try_get::<_, Option<&str>>("debtor")?.map(party),
-            debtor_account: other(debtor.or(to.and(Some(from)))),
-            creditor: row.try_get::<_, Option<&str>>("creditor")?.map(party),
-            creditor_account: other(creditor.or(to)),
-            remittance: Some(text.to_owned()).filter(|text| !text.trim().is_empty()).into_iter().collect(),
-            ..Details::default()
-        })
-    }
+/// The references, parties and remittance information of an entry's payment.
+fn details(row: &Row, kind: PostingKind) -> Result<Details, Failure> {
+    let (stated, text) = (PaymentDetails::from_row(row)?, |column| row.try_get::<_, Option<String>>(column));
+    // The posting's own account is the payer's if it names a payee, and the payee's if the payer is elsewhere.
+    let (own, to) = ((text("holder")?, text("account")?), text("to_account")?);
+    let (debtor, creditor) = match stated.debtor_account.or(text("debtor_account")?) {
+        Some(from) => ((stated.debtor.or(text("debtor")?), Some(from)), own),
+        None if to.is_some() => (own, (text("creditor")?.or(stated.creditor), text("creditor_account")?.or(to))),
+        None => Default::default(),
+    };
+    let return_reason = match kind {
+        PostingKind::PaymentReturn => text("reason")?,
+        PostingKind::TransitReturn => text("reason")?.map(|code| reason(&code).to_owned()),
+        _ => None,
+    };
+    Ok(Details {
+        end_to_end_id: stated.end_to_end_id.or(text("end_to_end_id")?),
+        debtor: debtor.0.as_deref().map(party),
+        debtor_account: debtor.1.map(Account::proprietary),
+        creditor: creditor.0.as_deref().map(party),
+        creditor_account: creditor.1.map(Account::proprietary),
+        remittance: stated.remittance,
+        return_reason: return_reason
+            .map(|code| if code.len() <= 4 { CodeChoice::Code(code) } else { CodeChoice::Proprietary(code) }),
+        ..Details::default()
+    })
 }
 
 /// The ISO 20022 bank transaction code of an entry.
@@ -165,6 +180,7 @@ fn code(kind: PostingKind, credit: bool, at_notice: bool) -> TransactionCode {
         (PostingKind::InterestTax, _) => ("ACMT", "MDOP", "TAXE"),
         (PostingKind::Exchange, _) => ("FORX", "SPOT", "OTHR"),
         (PostingKind::PaymentOut, _) => ("PMNT", "ICDT", "DMCT"),
+        (PostingKind::PaymentReturn | PostingKind::TransitReturn, _) => ("PMNT", "ICDT", "RRTN"),
         (PostingKind::PaymentIn, _) => ("PMNT", "RCDT", "DMCT"),
         (_, true) => ("PMNT", "RCDT", "BOOK"),
         (_, false) => ("PMNT", "ICDT", "BOOK"),
@@ -191,7 +207,7 @@ pub(super) async fn get_statement(
 ) -> Result<Xml, Rejection> {
     let account = input::routed_account(&access, &account)?;
     let day = input::day(&day)?;
-    let statement = access.read(&GetStatement { account, day }).await?;
+    let statement = Statement { servicer: state.identity.agent(), ..access.read(&GetStatement { account, day }).await? };
     let write = move || {
         let stamp = message_header();
         camt053::write(&Statements {

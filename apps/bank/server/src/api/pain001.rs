@@ -10,7 +10,7 @@ use dujiang_bank_domain::messages::pain001::{self, Initiation, Instruction, Tran
 use dujiang_bank_domain::messages::status::{OriginalMessage, Report};
 use dujiang_bank_domain::messages::{DateWindow, MessageErrors};
 use dujiang_bank_domain::{AccountNumber, BankCode};
-use dujiang_sdk::{Code, Failure, Problem, Rejection, XmlWrite};
+use dujiang_sdk::{Failure, Problem, Rejection, XmlWrite};
 use jiff::civil::Date;
 use sha2::{Digest, Sha256};
 
@@ -19,23 +19,24 @@ use super::bulk_transfers::submit_each;
 use super::payments::TransferRequest;
 use super::state::ApiState;
 use super::xml::Xml;
-use crate::clearing::iso20022::{deterministic_id, message_header, narrative};
+use crate::clearing::iso20022::{deterministic_id, domestic_number, message_header, narrative, one_line};
 use crate::common::input::{self, Amount};
 use crate::engine::instruction::PostingInstruction;
 use crate::engine::payee::Payee;
-use crate::operations::payments::files::RegisterFile;
-use crate::operations::payments::status::{awaiting_approval, payment_status};
+use crate::ledger::details::PaymentDetails;
+use crate::operations::payments::files::{FileDates, RegisterFile, ScheduleFile};
+use crate::operations::payments::status::{awaiting_approval, payment_status, scheduled};
 
 /// File size limit: about 5,000 transfers, or one second of work.
 const BYTES_MAX: usize = 4 << 20;
 /// Accepts every execution date.
 const ANY_DAY: DateWindow = DateWindow { business_day: Date::MIN, days_ahead_max: i32::MAX };
 
-/// Executes a payment file (`pain.001.001.09`) and returns a `pain.002.001.10`.
+/// Executes a payment file (`pain.001.001.09` or `.03`) and returns a `pain.002.001.10`.
 ///
-/// All debtor accounts must be in the same unit as the account in the path. Resending a file returns the same
-/// outcomes; a different file with the same `MsgId` is rejected. Execution is immediate, so the requested
-/// date must be today or the open business day.
+/// All debtor accounts must be in the same unit as the account in the path. Resending a file returns the current
+/// outcomes; a different file with the same `MsgId` is rejected. Transfers with a future execution date are stored,
+/// and executed on that day with the sender's authority.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/pain.001", tag = "messages",
     request_body(content = String, content_type = "application/xml", description = "At most 4 MiB and 10,000 transfers"),
@@ -56,8 +57,8 @@ pub(super) async fn initiate(
     let account = input::routed_account(&access, &account)?;
     let bytes = bytes.to_vec();
     let (bytes, parsed) = parse_file(&state, &access, account, bytes).await?;
-    let file = match parsed {
-        Ok(file) => file,
+    let (file, due_through) = match parsed {
+        Ok(parsed) => parsed,
         Err(faults) => {
             let rejection = move || {
                 let original = OriginalMessage::peek(&bytes, pain001::NAME);
@@ -66,14 +67,27 @@ pub(super) async fn initiate(
             return Ok((HeaderMap::new(), document(state.xml.run(rejection).await?)?));
         }
     };
-    let (written, responses) = submit_each(&access, to_instructions(&state, &access, &file)).await?;
+    if let Some(due) = next_day_after(&file, due_through) {
+        let (message_id, sender) = (&file.message_id, access.stored_claims());
+        access.annotate(&ScheduleFile { account, message_id, content: &bytes, sender, due }).await?;
+    }
+    let (due, future): (Vec<_>, Vec<_>) =
+        to_instructions(&state, &access, &file).into_iter().partition(|(day, _)| *day <= due_through);
+    let (written, responses) = submit_each(&access, due.into_iter().map(|(_, it)| it).collect()).await?;
+    let mut future = future.into_iter();
     let report = move || {
         let mut responses = responses.into_iter();
         let missing = || Err(Failure::internal("a transfer has no result").into_problem());
-        let outcome = |_: &Instruction, _: &Transfer| match responses.next().unwrap_or_else(missing) {
-            Ok(Submission::Decided(response)) => payment_status(Ok(response)),
-            Ok(Submission::Pending { order, .. }) => awaiting_approval(&order.location),
-            Err(problem) => payment_status(Err(problem)),
+        let outcome = |instruction: &Instruction, _: &Transfer| {
+            let day = instruction.execution.day();
+            if day > due_through {
+                return future.next().and_then(|(_, it)| it.err()).map_or_else(|| scheduled(day), |it| payment_status(Err(it)));
+            }
+            match responses.next().unwrap_or_else(missing) {
+                Ok(Submission::Decided(response)) => payment_status(Ok(response)),
+                Ok(Submission::Pending { order, .. }) => awaiting_approval(&order.location),
+                Err(problem) => payment_status(Err(problem)),
+            }
         };
         Report::to_customer(message_header(), &file, outcome).write_pain002()
     };
@@ -87,7 +101,13 @@ fn document(response: Result<Vec<u8>, MessageErrors>) -> Result<Xml, Rejection> 
     )
 }
 
-type ParsedFile = Result<Initiation, MessageErrors>;
+/// The earliest execution date after `day`.
+pub(super) fn next_day_after(file: &Initiation, day: Date) -> Option<Date> {
+    file.instructions.iter().map(|it| it.execution.day()).filter(|execution| *execution > day).min()
+}
+
+/// With the last execution date that is due.
+type ParsedFile = Result<(Initiation, Date), MessageErrors>;
 
 /// Parses the file twice: first for its `MsgId`, which determines the valid execution dates, then against
 /// those dates.
@@ -104,31 +124,35 @@ async fn parse_file(
         })
     };
     let (bytes, first) = read(bytes, ANY_DAY).await?;
-    let message_id = match first {
-        Ok(file) => file.message_id,
+    let (earliest, message_id) = match first {
+        Ok(file) => (next_day_after(&file, Date::MIN), file.message_id),
         Err(faults) => return Ok((bytes, Err(faults))),
     };
     let digest = Sha256::digest(&bytes);
-    match access.annotate(&RegisterFile { account, message_id: &message_id, digest: &digest }).await? {
-        Ok(terms) => read(bytes, terms).await,
+    match access.annotate(&RegisterFile { account, message_id: &message_id, digest: &digest, earliest }).await? {
+        Ok(FileDates { window, due_through }) => {
+            let (bytes, file) = read(bytes, window).await?;
+            Ok((bytes, file.map(|file| (file, due_through))))
+        }
         Err(faults) => Ok((bytes, Err(faults))),
     }
 }
 
-/// Converts the file's transfers to posting instructions, in order.
-fn to_instructions(
+/// Converts the file's transfers to posting instructions with their execution dates, in order.
+pub(super) fn to_instructions(
     state: &ApiState,
     access: &Access,
     file: &Initiation,
-) -> Vec<Result<PostingInstruction, Problem>> {
+) -> Vec<(Date, Result<PostingInstruction, Problem>)> {
     let mut orders = Vec::new();
     for instruction in &file.instructions {
-        let payer = payer(access, instruction);
+        let payer = payer(state, access, instruction);
         for (position, transfer) in positions(instruction).zip(&instruction.transfers) {
-            orders.push(payer.clone().and_then(|payer| {
+            let order = payer.clone().and_then(|payer| {
                 let key = key(payer, &file.message_id, &instruction.id, position);
-                to_instruction(state, access, &key, payer, instruction, transfer)
-            }));
+                to_instruction(state, access, &key, payer, transfer)
+            });
+            orders.push((instruction.execution.day(), order));
         }
     }
     orders
@@ -140,8 +164,11 @@ fn positions(instruction: &Instruction) -> impl Iterator<Item = usize> {
     (0..).filter(move |position| !rejected.contains(position))
 }
 
-fn payer(access: &Access, instruction: &Instruction) -> Result<AccountNumber, Problem> {
-    let payer = input::account(instruction.debtor_account.id.number())?;
+fn payer(state: &ApiState, access: &Access, instruction: &Instruction) -> Result<AccountNumber, Problem> {
+    if state.identity.is(&instruction.debtor_agent) == Some(false) {
+        return Err(Problem::new(BankCode::DebtorBankInvalid, "DbtrAgt names another bank; send the file to that bank"));
+    }
+    let payer = input::account(domestic_number(&instruction.debtor_account))?;
     access.require(payer.slot()).map_err(|_| {
         let detail = format!("{payer} belongs to another unit; send its transfers in a separate file");
         Problem::new(BankCode::AccountInOtherUnit, detail)
@@ -162,36 +189,28 @@ fn to_instruction(
     access: &Access,
     key: &str,
     payer: AccountNumber,
-    instruction: &Instruction,
     transfer: &Transfer,
 ) -> Result<PostingInstruction, Problem> {
-    if transfer.intermediary.is_some() {
-        let detail = "intermediary agents are not supported; omit IntrmyAgt1";
-        return Err(Problem::new(Code::RequestInvalid, detail));
-    }
     let currency = transfer.amount.currency.code().to_owned();
     let amount = Amount { minor: transfer.amount.minor.into(), currency };
-    let text = narrative(&transfer.remittance);
-    let account = transfer.creditor_account.id.number();
-    let here = |agent: &&Agent| same_bank(agent, &instruction.debtor_agent);
-    let Some(agent) = transfer.creditor_agent.as_ref().filter(|agent| !here(agent)) else {
-        let request = TransferRequest { to: account.to_owned(), amount, text, value_day: None };
-        return request.to_instruction(access, key, payer);
+    let (text, account) = (narrative(&transfer.remittance), domestic_number(&transfer.creditor_account));
+    let (name, reference) = (one_line(transfer.creditor.name.as_deref().unwrap_or_default()), one_line(&transfer.end_to_end_id));
+    let is_elsewhere = |agent: &&Agent| state.identity.is(agent).map_or_else(|| !is_placeholder(agent), |is_own| !is_own);
+    let instruction = if let Some(agent) = transfer.creditor_agent.as_ref().filter(is_elsewhere) {
+        let unreachable = || Problem::new(BankCode::CreditorBankInvalid, "identify another bank in CdtrAgt by its CNAPS code");
+        let to = Payee::new(&agent.clearing.as_ref().ok_or_else(unreachable)?.member, account, &name, Some(&reference))?;
+        PostingInstruction::new(key, state.interbank_payment(payer, to)?, amount.check()?, input::text(&text)?)
+    } else {
+        TransferRequest { to: account.to_owned(), amount, text, value_day: None }.to_instruction(access, key, payer)?
     };
-    let member = agent.clearing.as_ref().map_or("", |clearing| &clearing.member);
-    let name = transfer.creditor.name.as_deref().unwrap_or_default();
-    let to = Payee::new(member, account, name, Some(&transfer.end_to_end_id))?;
-    let kind = state.interbank_payment(payer, to)?;
-    Ok(PostingInstruction::new(key, kind, amount.check()?, input::text(&text)?))
+    let (end_to_end_id, creditor, remittance) = (Some(reference), Some(name), transfer.remittance.clone());
+    let details = PaymentDetails { end_to_end_id, creditor, remittance, ..PaymentDetails::default() };
+    Ok(PostingInstruction { details: Some(Box::new(details)), ..instruction })
 }
 
-/// True if both agents have the same clearing member ID or, lacking those, the same BIC.
-fn same_bank(one: &Agent, other: &Agent) -> bool {
-    let member = |agent: &Agent| agent.clearing.as_ref().map(|clearing| clearing.member.clone());
-    match (member(one), member(other)) {
-        (Some(one), Some(other)) => one == other,
-        _ => one.bic.is_some() && one.bic == other.bic,
-    }
+/// True for the agent that software sends when it knows only the account.
+fn is_placeholder(agent: &Agent) -> bool {
+    agent.name.is_none() && agent.lei.is_none() && agent.other.as_ref().is_some_and(|it| it.id == "NOTPROVIDED")
 }
 
 #[cfg(test)]
@@ -209,14 +228,5 @@ mod tests {
             assert_ne!(one, other);
         }
         assert!(dujiang_sdk::check_key(&one).is_err());
-    }
-
-    #[test]
-    fn compares_banks_by_identifier() {
-        let bic = |bic: &str| Agent { bic: Some(bic.into()), ..Agent::default() };
-        let (one, other) = (Agent::cnaps("402651000017"), Agent::cnaps("102651000015"));
-        assert!(same_bank(&one, &one) && !same_bank(&one, &other));
-        assert!(same_bank(&bic("PCBCCNBJ"), &bic("PCBCCNBJ")) && !same_bank(&bic("PCBCCNBJ"), &one));
-        assert!(!same_bank(&Agent::default(), &Agent::default()), "unidentified banks do not match");
     }
 }

@@ -160,7 +160,8 @@ pub(super) struct ReversalRequest {
 }
 
 /// Reverses a deposit, withdrawal or transfer, at most once, with the original value date. A cross-unit
-/// transfer is recalled, which fails if the payee lacks the funds; see `recall` on the original posting.
+/// transfer is recalled, which fails if the payee lacks the funds; see `recall` on the original posting. A term
+/// loan's repayment or disbursement is reversed only on an officer's order with approval.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/postings/{posting}/reversal", tag = "postings",
     request_body = ReversalRequest,

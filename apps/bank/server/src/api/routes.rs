@@ -9,7 +9,7 @@ use utoipa_axum::routes;
 use super::state::ApiState;
 use super::{
     account_states, accounts, balance, bulk_transfers, business_day, camt053, catalog, credit_lines,
-    customers, exchange, holds, kyc, loans, members, officers, orders, pain001, payments, postings,
+    customers, exchange, holds, kyc, loans, members, officers, orders, pacs008, pain001, payments, postings,
     receivables, reports, statement, suspense, time_deposits, trial_balance, vouchers,
 };
 use crate::api::events::endpoint;
@@ -94,6 +94,7 @@ pub(crate) fn router() -> OpenApiRouter<Arc<ApiState>> {
         .routes(routes!(payments::pay))
         .routes(routes!(endpoint::list_events))
         .routes(routes!(pain001::initiate))
+        .routes(routes!(pacs008::receive_payments))
         .routes(routes!(camt053::get_statement))
 }
 

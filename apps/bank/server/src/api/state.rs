@@ -7,6 +7,7 @@ use tokio::sync::Semaphore;
 
 use super::xml::XmlWorker;
 use crate::clearing::adapter::ClearingConfig;
+use crate::clearing::iso20022::BankIdentity;
 use crate::engine::batch::PostingEngine;
 use crate::engine::instruction::InstructionKind;
 use crate::engine::lookup::AccountLookup;
@@ -25,6 +26,7 @@ pub(crate) struct ApiState {
     pub(crate) xml: XmlWorker,
     /// Limits concurrent event consumers.
     pub(crate) event_readers: Arc<Semaphore>,
+    pub(crate) identity: BankIdentity,
     pub(crate) clearing: Option<ClearingConfig>,
     /// Whether customers must complete KYC before opening accounts.
     pub(crate) require_kyc: bool,
@@ -34,6 +36,7 @@ pub(crate) struct ApiState {
 
 impl ApiState {
     pub(crate) fn new(
+        identity: BankIdentity,
         clearing: Option<ClearingConfig>,
         require_kyc: bool,
         legacy_number_lengths: Vec<usize>,
@@ -44,6 +47,7 @@ impl ApiState {
             lookups: Batcher::new(AccountLookup, 1),
             xml: XmlWorker::default(),
             event_readers: Arc::new(Semaphore::new(READERS_MAX)),
+            identity,
             clearing,
             require_kyc,
             legacy_number_lengths,

@@ -18,8 +18,8 @@ pub(super) struct Class {
     pub(super) accruals: &'static [&'static str],
 }
 
-/// Interest payable.
-const CURRENT: &[&str] = &["223101"];
+/// Interest payable, and overdraft interest receivable.
+const CURRENT: &[&str] = &["223101", "113203"];
 const TERM: &[&str] = &["223102"];
 /// Interest receivable, penalty receivable and loss allowance.
 const LOAN: &[&str] = &["113201", "113202", "130401"];
@@ -68,11 +68,12 @@ impl StoredAgreement {
     /// The auditor's product, or `None` if it does not support the terms.
     pub(super) fn product(&self, class: &Class, kind: &Value) -> Option<Product> {
         match (kind["type"].as_str()?, class.accruals) {
-            ("current", [accrued]) => {
+            ("current", [accrued, overdraft]) => {
                 let terms = terms(&kind["interest"])?;
                 Some(Product::Deposit(Deposit {
                     carried_minor: self.carried_minor,
                     accrued: (*accrued).to_owned(),
+                    overdraft_accrued: (*overdraft).to_owned(),
                     terms,
                 }))
             }

@@ -219,7 +219,7 @@ impl AuditExtract {
         self.input.entries.reserve(rows.len());
         for row in rows {
             let entry = self.entry(row)?;
-            if row.try_get::<_, &str>("kind")? == "write_off" {
+            if matches!(row.try_get("kind")?, "write_off" | "loan_drawn_reversed") {
                 self.mark_written_off(&entry);
             }
             self.input.entries.push(entry);
@@ -277,7 +277,7 @@ impl AuditExtract {
         Ok(())
     }
 
-    /// Sets a loan's write-off date from its write-off entry.
+    /// Sets a loan's write-off date from the entry that ends it.
     fn mark_written_off(&mut self, entry: &Entry) {
         let number = entry.account.as_ref().and_then(|account| self.indexes.get(account));
         let account = number.and_then(|number| self.input.accounts.get_mut(*number));

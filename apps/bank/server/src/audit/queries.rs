@@ -16,7 +16,10 @@ use tokio_postgres::Row;
 macro_rules! entries {
     ($which:literal) => {
         concat!(
-            "SELECT entry, posting::text AS posting, kind, postings.account AS ordered_for, entries.account,
+            "SELECT entry, posting::text AS posting, postings.account AS ordered_for, entries.account,
+                coalesce(CASE kind WHEN 'reversal' THEN (
+                    SELECT kind || '_reversed' FROM postings AS original WHERE original.posting = postings.reverses
+                ) END, kind) AS kind,
                 entries.amount_minor, entries.currency, entries.booking_day, entries.value_day, gl,
                 CASE kind WHEN 'payment_out' THEN posting::text WHEN 'payment_settled' THEN peer_posting::text
                     WHEN 'payment_return' THEN reverses::text WHEN 'payment_in' THEN transaction_id END AS payment,
@@ -221,7 +224,7 @@ pub(super) fn kind(name: &str) -> Kind {
     match name {
         "interest" => Kind::Interest,
         "interest_tax" => Kind::Tax,
-        "repayment" => Kind::Repayment,
+        "repayment" | "repayment_reversed" => Kind::Repayment,
         "deposit" => Kind::Deposit,
         "withdrawal" => Kind::Withdrawal,
         "transfer" | "transfer_out" => Kind::Transfer,

@@ -1,7 +1,7 @@
 //! Builds and converts the fields that all of the bank's ISO 20022 messages share.
 
 use dujiang_bank_domain::messages::IsoDateTime;
-use dujiang_bank_domain::messages::common::Party;
+use dujiang_bank_domain::messages::common::{Account, AccountId, Agent, Party, Remittance};
 use dujiang_bank_domain::messages::status::GroupHeader;
 use sha2::{Digest, Sha256};
 use uuid::Uuid;
@@ -10,6 +10,9 @@ use crate::common::clock::now_in_china;
 
 /// ISO 20022's maximum name length.
 const NAME_CHARS_MAX: usize = 140;
+const NARRATIVE_CHARS_MAX: usize = 140;
+/// The part of a BIC before the branch code.
+const BIC_INSTITUTION_CHARS: usize = 8;
 
 /// A new message ID and creation time.
 pub(crate) fn message_header() -> GroupHeader {
@@ -35,12 +38,65 @@ pub(crate) fn party(name: &str) -> Party {
     Party::named(name.trim_start().chars().take(NAME_CHARS_MAX).collect::<String>())
 }
 
-/// Joins remittance information into a one-line narrative.
-pub(crate) fn narrative(remittance: &[String]) -> String {
-    remittance.join(" ").replace(char::is_control, " ")
+/// Replaces the control characters, such as line breaks, that XML permits in a text.
+pub(crate) fn one_line(text: &str) -> String {
+    text.replace(char::is_control, " ")
+}
+
+/// The beginning of the remittance information, as a narrative.
+pub(crate) fn narrative(remittance: &Remittance) -> String {
+    let parts: Vec<&str> = remittance.references.iter().chain(&remittance.lines).map(String::as_str).collect();
+    one_line(&parts.join(" ")).chars().take(NARRATIVE_CHARS_MAX).collect()
+}
+
+/// The domestic number of an account. Software that knows only IBANs can send it after `CN` and the check digits.
+pub(crate) fn domestic_number(account: &Account) -> &str {
+    match &account.id {
+        AccountId::Iban(iban) if iban.starts_with("CN") => iban.get(4..).unwrap_or_default(),
+        id => id.number(),
+    }
+}
+
+/// The identifiers by which messages name this bank.
+#[derive(Debug, Clone, Default)]
+pub struct BankIdentity {
+    /// The CNAPS code: 12 digits.
+    pub code: Option<String>,
+    /// The BIC (ISO 9362). Every branch code matches.
+    pub bic: Option<String>,
+}
+
+impl BankIdentity {
+    /// Whether an agent is this bank, by its clearing code or else its BIC; `None` if it has neither.
+    pub(crate) fn is(&self, agent: &Agent) -> Option<bool> {
+        let by_code = agent.clearing.as_ref().map(|it| Some(&it.member) == self.code.as_ref());
+        let institution = |bic: &String| bic.get(..BIC_INSTITUTION_CHARS).map(str::to_owned);
+        by_code.or_else(|| Some(institution(agent.bic.as_ref()?) == self.bic.as_ref().and_then(institution)))
+    }
+
+    /// This bank in its own messages.
+    pub(crate) fn agent(&self) -> Option<Agent> {
+        let agent = Agent { bic: self.bic.clone(), ..self.code.as_ref().map(Agent::cnaps).unwrap_or_default() };
+        (!agent.is_anonymous()).then_some(agent)
+    }
 }
 
 fn now() -> IsoDateTime {
     let now = now_in_china();
     IsoDateTime::china(now.with().subsec_nanosecond(0).build().unwrap_or(now))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn recognizes_itself_by_code_before_bic() {
+        let bank = BankIdentity { code: Some("402651000017".into()), bic: Some("DUJGCNBD".into()) };
+        let bic = |bic: &str| Agent { bic: Some(bic.into()), ..Agent::default() };
+        let contradictory = Agent { bic: bank.bic.clone(), ..Agent::cnaps("102651000015") };
+        let agents = [bank.agent().unwrap(), bic("DUJGCNBD001"), bic("PCBCCNBJ"), contradictory, Agent::default()];
+        assert_eq!(agents.each_ref().map(|agent| bank.is(agent)), [Some(true), Some(true), Some(false), Some(false), None]);
+        assert!(agents.iter().all(|agent| BankIdentity::default().is(agent) != Some(true)));
+    }
 }

@@ -63,47 +63,37 @@ impl SimulatedClearing {
         if state.queues.get(unit).is_some_and(|queue| queue.len() >= QUEUE_MAX) {
             return Err(Unreachable("the inbound queue is full".into()));
         }
-        for transfer in &payments.transfers {
-            state.respond(unit, &payments, transfer).map_err(failed)?;
-        }
-        Ok(())
+        state.respond(unit, &payments).map_err(failed)
     }
 }
 
 impl State {
-    fn respond(
-        &mut self,
-        unit: &UnitId,
-        payments: &Transfers,
-        transfer: &Transfer,
-    ) -> Result<(), MessageErrors> {
-        let to = transfer.creditor_account.id.number();
-        let one = Transfers { transfers: vec![transfer.clone()], ..payments.clone() };
-        let report =
-            |outcome: Outcome| Report::to_bank(message_header(), &one, |_| outcome.clone()).write_pacs002();
-        let settled = report(Outcome::plain(Status::Settled))?;
-        if let Some(account) = to.strip_prefix(REFUND_PREFIX) {
-            let back = pacs008::write(&refund(&one, transfer, account))?;
-            // Queue the refund first: a settled payment is not resent, and a restart loses the queue.
-            self.enqueue(unit, Duration::ZERO, back.clone());
-            self.enqueue(unit, Duration::ZERO, back);
-            self.enqueue(unit, Duration::ZERO, settled);
-            return Ok(());
+    /// Queues one report for the prompt outcomes of a message, and one for the late ones.
+    fn respond(&mut self, unit: &UnitId, payments: &Transfers) -> Result<(), MessageErrors> {
+        let (mut prompt, mut late) = (Vec::new(), Vec::new());
+        for transfer in &payments.transfers {
+            let to = transfer.creditor_account.id.number();
+            if let Some(account) = to.strip_prefix(REFUND_PREFIX) {
+                let back = pacs008::write(&refund(payments, transfer, account))?;
+                // Queue the refund first: a settled payment is not resent, and a restart loses the queue.
+                self.enqueue(unit, Duration::ZERO, back.clone());
+                self.enqueue(unit, Duration::ZERO, back);
+                prompt.push(transfer.clone());
+                continue;
+            }
+            match to.as_bytes().last() {
+                Some(b'6') => late.push(transfer.clone()),
+                Some(b'7') => [&mut prompt, &mut late].into_iter().for_each(|it| it.push(transfer.clone())),
+                Some(b'8') if self.lost.insert(transfer.transaction_id.clone().unwrap_or_default()) => {}
+                Some(b'9') => {}
+                _ => prompt.push(transfer.clone()),
+            }
         }
-        match to.as_bytes().last() {
-            Some(b'5') => {
-                let reasons = vec![Reason::new("AC04", "the account is closed")];
-                let rejected = report(Outcome { reasons, ..Outcome::plain(Status::Rejected) })?;
-                self.enqueue(unit, Duration::ZERO, rejected);
+        for (after, transfers) in [(Duration::ZERO, prompt), (LATE, late)] {
+            if !transfers.is_empty() {
+                let report = Report::to_bank(message_header(), &with_transfers(payments, transfers), outcome);
+                self.enqueue(unit, after, report.write_pacs002()?);
             }
-            Some(b'6') => self.enqueue(unit, LATE, settled),
-            Some(b'7') => {
-                self.enqueue(unit, Duration::ZERO, settled.clone());
-                self.enqueue(unit, Duration::ZERO, settled);
-            }
-            Some(b'8') if self.lost.insert(transfer.transaction_id.clone().unwrap_or_default()) => {}
-            Some(b'9') => {}
-            _ => self.enqueue(unit, Duration::ZERO, settled),
         }
         Ok(())
     }
@@ -127,11 +117,28 @@ fn refund(message: &Transfers, transfer: &Transfer, account: &str) -> Transfers 
         creditor_agent: transfer.debtor_agent.clone(),
         ..transfer.clone()
     };
+    Transfers { message_id: message_header().message_id, instructing_agent: None, ..with_transfers(message, vec![back]) }
+}
+
+fn with_transfers(message: &Transfers, transfers: Vec<Transfer>) -> Transfers {
     Transfers {
-        message_id: message_header().message_id,
-        instructing_agent: None,
-        transfers: vec![back],
-        ..message.clone()
+        message_id: message.message_id.clone(),
+        created: message.created,
+        settlement: message.settlement.clone(),
+        payment_type: None,
+        instructing_agent: message.instructing_agent.clone(),
+        instructed_agent: None,
+        transfers,
+        rejected: Vec::new(),
+    }
+}
+
+fn outcome(transfer: &Transfer) -> Outcome {
+    let to = transfer.creditor_account.id.number();
+    if to.ends_with('5') && !to.starts_with(REFUND_PREFIX) {
+        Outcome { reasons: vec![Reason::new("AC04", "the account is closed")], ..Outcome::plain(Status::Rejected) }
+    } else {
+        Outcome::plain(Status::Settled)
     }
 }
 

@@ -14,6 +14,7 @@ use super::instruction::{
 };
 use super::payee::PaymentQueue;
 use crate::common::errors::internal_error;
+use crate::ledger::details::PaymentDetails;
 use crate::ledger::internal_accounts::{CASH, CLEARING, IN_TRANSIT};
 use crate::ledger::locking::LockedAccounts;
 use crate::ledger::posting::{PostingKind, PostingState};
@@ -118,7 +119,7 @@ pub(crate) fn decide(
             } else {
                 build_posting(accounts, instruction, id).map(|draft| (draft, None))
             };
-            let outcome = decisions.record(instruction, posted)?;
+            let outcome = decisions.record(accounts, instruction, posted)?;
             Ok(InstructionResult { outcome, replayed: false })
         };
         // An undecided instruction does not consume its key.
@@ -161,6 +162,7 @@ fn replay(key_use: &KeyUse<'_>, instruction: &PostingInstruction) -> Result<Inst
 impl Decisions {
     fn record(
         &mut self,
+        accounts: &mut LockedAccounts,
         instruction: &PostingInstruction,
         posted: Result<(NewPosting, Option<NewPosting>), Problem>,
     ) -> Result<Result<Receipt, Problem>, Failure> {
@@ -172,12 +174,15 @@ impl Decisions {
             }
         };
         draft.key = Some(instruction.key.as_str().to_owned());
+        draft.details.clone_from(&instruction.details);
         if draft.kind == PostingKind::TransferOut {
+            let debtor = accounts.get(instruction.subject()).ok().map(|payer| payer.holder.clone());
             let to = draft.to_account.clone().unwrap_or_default();
             let credit = CreditMessage {
                 from: draft.account.clone(),
                 amount: instruction.amount,
                 text: instruction.text.clone(),
+                details: PaymentDetails { debtor, ..instruction.details.as_deref().cloned().unwrap_or_default() },
             };
             let payload = serde_json::to_value(credit).map_err(|error| internal_error(&error))?;
             self.outbox.add(draft.posting, to, CREDIT_MESSAGE, payload, instruction.trace)?;
@@ -241,6 +246,7 @@ fn build_posting(
         }
         InstructionKind::Transfer { from, to, same_unit } => {
             let (kind, state, legs) = if *same_unit {
+                accounts.get(*to)?.require_holder(instruction.details.as_ref().and_then(|it| it.creditor.as_deref()))?;
                 let legs = accounts.transfer(*from, *to, amount)?;
                 (PostingKind::Transfer, PostingState::Completed, legs)
             } else {

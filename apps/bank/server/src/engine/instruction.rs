@@ -9,6 +9,7 @@ use utoipa::ToSchema;
 use uuid::Uuid;
 
 use super::payee::Payee;
+use crate::ledger::details::PaymentDetails;
 use crate::ledger::posting::{PostingKind, PostingState};
 use crate::ledger::writer::NewPosting;
 
@@ -52,6 +53,8 @@ pub(crate) struct PostingInstruction {
     /// Positive.
     pub(crate) amount: Money,
     pub(crate) text: String,
+    /// What a payment file adds to a transfer or payment.
+    pub(crate) details: Option<Box<PaymentDetails>>,
     /// Trace context, if the request is sampled.
     pub(crate) trace: Option<Trace>,
     /// Preassigned posting ID; generated if `None`.
@@ -70,7 +73,7 @@ impl PostingInstruction {
         let minor = amount.minor.to_string();
         let parts = [name, &account, &to, &minor, amount.currency.code(), text].map(str::as_bytes);
         let (key, trace) = (RequestKey::new(key, &parts), Trace::current());
-        Self { key, kind, amount, text: text.to_owned(), trace, posting: None }
+        Self { key, kind, amount, text: text.to_owned(), details: None, trace, posting: None }
     }
 
     /// The account that the caller must be authorized for: the payer's, or the receiver's for a cash deposit.
@@ -148,4 +151,7 @@ pub(crate) struct CreditMessage {
     pub(crate) from: String,
     pub(crate) amount: Money,
     pub(crate) text: String,
+    /// With the payer's name.
+    #[serde(default)]
+    pub(crate) details: PaymentDetails,
 }

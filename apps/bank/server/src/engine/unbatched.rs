@@ -8,11 +8,12 @@ use jiff::civil::Date;
 use uuid::Uuid;
 
 use super::decide::decide;
-use super::instruction::{PostingInstruction, Receipt};
+use super::instruction::{InstructionKind, PostingInstruction, Receipt};
 use super::value_date::validate_value_day;
 use crate::ledger::locking::LockedAccounts;
 use crate::ledger::usage::{UsageRows, read_conditions};
 use crate::ledger::writer::PostingWriter;
+use crate::subledgers::loan_corrections::recollect;
 
 /// An instruction whose idempotency key is known to be unused.
 pub(crate) struct UnbatchedInstruction<'a> {
@@ -27,10 +28,15 @@ impl TransactionBody for UnbatchedInstruction<'_> {
         let numbers: Vec<AccountNumber> = self.instruction.accounts().collect();
         let (mut accounts, mut writer) = LockedAccounts::lock(tx, &numbers, 2).await?;
         if let Some(day) = self.value_day {
-            validate_value_day(tx, self.instruction, day, writer.day()).await?;
+            validate_value_day(tx, &mut accounts, self.instruction, day, writer.day()).await?;
         }
         let receipt =
             post_unbatched(tx, &mut accounts, &mut writer, self.instruction, self.value_day).await?;
+        if let (Some(day), InstructionKind::Deposit { to } | InstructionKind::Transfer { to, .. }) =
+            (self.value_day, &self.instruction.kind)
+        {
+            recollect(tx, *to, day).await?;
+        }
         StoredResponse::json(receipt.status(), &receipt)
     }
 }

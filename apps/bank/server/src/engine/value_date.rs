@@ -9,6 +9,8 @@ use jiff::ToSpan;
 use jiff::civil::Date;
 
 use super::instruction::{InstructionKind, PostingInstruction};
+use crate::ledger::locking::LockedAccounts;
+use crate::ledger::value_dated::ValueDatedBalances;
 
 /// One quarter, the interest settlement period. Older errors are corrected manually.
 const DAYS_MAX: i32 = 92;
@@ -27,6 +29,7 @@ pub(crate) fn require_in_window(day: Date, today: Date) -> Result<(), Failure> {
 /// Rejects a value date that is invalid for the instruction's accounts.
 pub(crate) async fn validate_value_day(
     tx: &Transaction,
+    accounts: &mut LockedAccounts,
     instruction: &PostingInstruction,
     day: Date,
     today: Date,
@@ -47,6 +50,15 @@ pub(crate) async fn validate_value_day(
             BankCode::DayRejected,
             format!("value_day precedes the opening of an account on {opened}"),
         ));
+    }
+    if matches!(instruction.kind, InstructionKind::Deposit { .. }) {
+        return Ok(());
+    }
+    let payer = accounts.get(instruction.subject()).map_err(Failure::Rejected)?;
+    let lowest = ValueDatedBalances::read(tx, payer.number, payer.balance_minor, day).await?.lowest_from(day);
+    if lowest.saturating_sub(instruction.amount.minor) < payer.limit_minor {
+        let detail = format!("the balance of {} would be below its limit on or after {day}", payer.number);
+        return Err(Failure::rejected(BankCode::InsufficientFunds, detail));
     }
     Ok(())
 }

@@ -31,6 +31,7 @@ const BLOCKERS: &str = "
         SELECT 'holds were placed' AS reason, account FROM holds WHERE state = 'open' AND placing_event IS NOT NULL
         UNION ALL SELECT 'blocks were placed', account FROM account_blocks WHERE lifted_at IS NULL
         UNION ALL SELECT 'fees or interest are owed', account FROM receivables WHERE open_minor > 0
+        UNION ALL SELECT 'payment files are scheduled', account FROM scheduled_files
         UNION ALL SELECT 'funds are in suspense', account FROM suspense WHERE ended_by IS NULL
         UNION ALL SELECT 'penalty interest has accrued', account FROM loan_state WHERE booked_penalty_minor <> penalty_paid_minor
         UNION ALL SELECT 'newer deposits or loans depend on imported accounts', linked FROM (

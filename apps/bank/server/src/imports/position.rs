@@ -31,6 +31,9 @@ const ACCOUNTS: &str = "
         CASE WHEN opened_on < day THEN (
             SELECT booked_minor - settled_interest_minor FROM deposit_state WHERE deposit_state.account = found.account
         ) END AS accrued_minor,
+        CASE WHEN opened_on < day THEN (
+            SELECT booked_overdraft_minor - settled_overdraft_minor FROM deposit_state WHERE deposit_state.account = found.account
+        ) END AS overdraft_minor,
         CASE WHEN opened_on < day THEN (SELECT allowance_minor FROM overdrafts WHERE overdrafts.account = found.account) END AS allowance_minor
     FROM business_day, unnest($1::text[]) AS wanted CROSS JOIN LATERAL (SELECT * FROM accounts WHERE account = wanted OFFSET 0) AS found";
 const CONTRACTS: &str = "
@@ -55,6 +58,8 @@ pub(super) struct Position {
     pub(super) balance: i64,
     /// Accrued interest: the legacy system's amount, and what has accrued since.
     pub(super) accrued: i64,
+    /// The accrued overdraft interest by which `accrued` is reduced. It has a general ledger account of its own.
+    pub(super) overdraft: i64,
     /// What the bank's own calculation adds to the legacy system's accrued interest. It is an expense.
     pub(super) adjustment: i64,
     pub(super) allowance: i64,
@@ -86,11 +91,13 @@ impl StoredAccount {
         for row in tx.query(ACCOUNTS, &[&numbers]).await? {
             let is_open = row.try_get::<_, &str>("state")? != "closed";
             let optional = |name| row.try_get::<_, Option<i64>>(name);
+            let overdraft = optional("overdraft_minor")?.unwrap_or_default();
             let position = Position {
+                overdraft,
                 balance: row.try_get("balance_minor")?,
                 accrued: optional("accrued_minor")?
                     .or(optional("imported_interest_minor")?)
-                    .unwrap_or_default(),
+                    .unwrap_or_default() - overdraft,
                 adjustment: 0,
                 allowance: optional("allowance_minor")?.unwrap_or_default(),
             };
@@ -205,10 +212,15 @@ impl Booking {
             Leg { balance_after: Some(new.balance), default_gl, ..Leg::internal(account, money(balance)) },
             Leg::general(format!("{member}/{branch}/{counter}"), money(-balance - accrued)),
         ];
-        if accrued != 0 {
+        let overdraft = new.overdraft - old.overdraft;
+        if overdraft != 0 {
+            let [key, _] = self.keys(Event::OverdraftInterestAccrued)?;
+            legs.push(Leg::general(key, money(-overdraft)));
+        }
+        if accrued + overdraft != 0 {
             // Every product has one account for accrued interest, whichever side it is on.
             let [_, key] = self.keys(Event::DepositInterestAccrued)?;
-            legs.push(Leg::general(key, money(accrued)));
+            legs.push(Leg::general(key, money(accrued + overdraft)));
         }
         let expense = |kind, event, minor: i64| -> Result<_, Failure> {
             if minor == 0 {

@@ -15,11 +15,14 @@ use dujiang_bank_domain::messages::{MessageErrorCode, MessageErrors, status};
 use dujiang_sdk::{Failure, UnitContext};
 
 use crate::clearing::adapter::{ClearingConfig, InboundMessage, Unreachable};
-use crate::operations::payments::interbank_in::credit_all;
+use crate::clearing::iso20022::BankIdentity;
+use crate::operations::payments::interbank_in::{credit_all, read};
 use crate::operations::payments::interbank_out::{self, settle_all};
 
-/// Polling interval when idle.
-const POLL: Duration = Duration::from_millis(250);
+/// Between two rounds, during which payments accumulate for one message.
+const POLL: Duration = Duration::from_millis(500);
+/// Keeps inbound messages from delaying outgoing payments.
+const INBOUND_PER_ROUND: usize = 100;
 /// Backoff after a failure.
 const RETRY: Duration = Duration::from_secs(1);
 
@@ -32,9 +35,9 @@ enum RoundError {
 }
 
 /// Runs the job for one unit until the future is dropped.
-pub(crate) async fn run(unit: UnitContext, config: &ClearingConfig) {
+pub(crate) async fn run(unit: UnitContext, config: &ClearingConfig, bank: &BankIdentity) {
     loop {
-        let pause = match round(&unit, config).await {
+        let pause = match round(&unit, config, bank).await {
             Ok(true) => continue,
             Ok(false) => POLL,
             Err(error) => {
@@ -51,17 +54,18 @@ pub(crate) async fn run(unit: UnitContext, config: &ClearingConfig) {
     }
 }
 
-/// Sends due payments and processes one inbound message. Returns false if idle.
-async fn round(unit: &UnitContext, config: &ClearingConfig) -> Result<bool, RoundError> {
+/// Sends due payments and processes inbound messages. Returns whether more may be waiting.
+async fn round(unit: &UnitContext, config: &ClearingConfig, bank: &BankIdentity) -> Result<bool, RoundError> {
     let name = unit.unit().name();
-    let due = interbank_out::claim(unit, &config.code).await?;
-    let sent = !due.is_empty();
+    let (sent, due) = interbank_out::claim(unit, &config.code).await?;
     for message in due {
         config.system.send(name, message).await?;
     }
-    let Some(inbound) = config.system.receive(name).await? else { return Ok(sent) };
-    process(unit, config, &inbound).await?;
-    config.system.acknowledge(name, inbound.number).await?;
+    for _ in 0..INBOUND_PER_ROUND {
+        let Some(inbound) = config.system.receive(name).await? else { return Ok(sent >= interbank_out::MESSAGE_PAYMENTS_MAX) };
+        process(unit, config, bank, &inbound).await?;
+        config.system.acknowledge(name, inbound.number).await?;
+    }
     Ok(true)
 }
 
@@ -69,6 +73,7 @@ async fn round(unit: &UnitContext, config: &ClearingConfig) -> Result<bool, Roun
 async fn process(
     unit: &UnitContext,
     config: &ClearingConfig,
+    bank: &BankIdentity,
     inbound: &InboundMessage,
 ) -> Result<(), RoundError> {
     let other = |faults: &MessageErrors| {
@@ -77,7 +82,7 @@ async fn process(
     match status::read_pacs002(&inbound.message) {
         Ok(report) => settle_all(unit, &report).await?,
         Err(faults) if other(&faults) => {
-            let response = credit_all(unit, &inbound.message).await?;
+            let response = credit_all(unit, bank, &inbound.message, read(&inbound.message)).await?;
             config.system.send(unit.unit().name(), response).await?;
         }
         Err(faults) => tracing::error!(%faults, "cannot parse a status report from the clearing system"),

@@ -9,6 +9,7 @@ use dujiang_sdk::Failure;
 use tokio_postgres::Row;
 
 use super::conditions::Conditions;
+use super::details::is_same_name;
 use super::restrictions::Restrictions;
 use super::writer::Leg;
 use crate::common::chart::account_gl_key;
@@ -42,6 +43,8 @@ pub(crate) struct LockedAccount {
     /// Product limits and fees, if any. Enforced once `read_conditions` has loaded them.
     pub(crate) conditions: Option<Box<Conditions>>,
     pub(crate) owner: Owner,
+    /// The owner's name.
+    pub(crate) holder: String,
     /// See `entries.default_gl`.
     pub(crate) gl_key: Arc<str>,
     /// Whether its import is not live.
@@ -73,6 +76,7 @@ impl LockedAccount {
             owner: Owner { customer: row.try_get(8)?, member: row.try_get(10)? },
             gl_key: account_gl_key(row.try_get(9)?)?,
             is_fenced: row.try_get(11)?,
+            holder: row.try_get(12)?,
         })
     }
 
@@ -84,6 +88,14 @@ impl LockedAccount {
         let detail =
             format!("{} is denominated in {}, but the amount is in {currency}", self.number, self.currency);
         Err(Problem::new(BankCode::CurrencyMismatch, detail))
+    }
+
+    /// Rejects a payee's name that is not the holder's. The error omits both.
+    pub(crate) fn require_holder(&self, name: Option<&str>) -> Result<(), Problem> {
+        if name.is_none_or(|name| is_same_name(name, &self.holder)) {
+            return Ok(());
+        }
+        Err(Problem::new(BankCode::NameMismatch, format!("{} is held under another name", self.number)))
     }
 
     /// Debits the available balance. Errors omit the balance, because the account may not be the caller's.
@@ -248,6 +260,7 @@ pub(crate) fn test_account(serial: u64, balance_minor: i64, limit_minor: i64) ->
         restrictions: None,
         conditions: None,
         owner: Owner::default(),
+        holder: "Li Bing".into(),
         gl_key: "0001/0001/201101".into(),
         is_fenced: false,
     }

@@ -25,7 +25,8 @@ macro_rules! lock {
             "SELECT account, currency, limit_minor, balance_minor, held_minor, state, blocks,
                 product IN (SELECT code FROM products_with_conditions) AS has_conditions,
                 customer, member || '/' || branch || '/' || product AS location, member,
-                coalesce(state <> 'closed' AND import_id IN (SELECT import_id FROM fenced_imports), false) AS is_fenced
+                coalesce(state <> 'closed' AND import_id IN (SELECT import_id FROM fenced_imports), false) AS is_fenced,
+                (SELECT name FROM customers WHERE customers.customer = accounts.customer) AS holder
             FROM accounts WHERE account = ANY(ARRAY(SELECT unnest($1::text[]))) ORDER BY account FOR NO KEY UPDATE ",
             $held
         )

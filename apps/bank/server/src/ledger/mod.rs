@@ -3,6 +3,7 @@
 
 pub(crate) mod account;
 pub(crate) mod conditions;
+pub(crate) mod details;
 pub(crate) mod internal_accounts;
 pub(crate) mod locking;
 pub(crate) mod opening_balance;
@@ -10,4 +11,5 @@ pub(crate) mod posting;
 pub(crate) mod restrictions;
 pub(crate) mod turnover;
 pub(crate) mod usage;
+pub(crate) mod value_dated;
 pub(crate) mod writer;

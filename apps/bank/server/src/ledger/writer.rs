@@ -7,9 +7,10 @@ use dujiang_bank_domain::general_ledger::{Entry, Side};
 use dujiang_sdk::{BoundStatement, Failure, Transaction};
 use jiff::civil::Date;
 use tokio_postgres::Row;
-use tokio_postgres::types::ToSql;
+use tokio_postgres::types::{Json, ToSql};
 use uuid::Uuid;
 
+use super::details::PaymentDetails;
 use super::internal_accounts::BANK;
 use super::posting::{PostingKind, PostingState};
 use crate::common::chart::{entry_gl_key, internal_gl_key};
@@ -37,9 +38,9 @@ const NUMBERS: &str = "SELECT nextval('entry_number') FROM generate_series(1, $1
 const POST: &str = "
     WITH posted AS (
         INSERT INTO postings (posting, kind, state, account, to_account, amount_minor, currency, text, idempotency_key,
-            peer_posting, reverses, booking_day, value_day, first_entry, last_entry)
+            peer_posting, reverses, booking_day, value_day, first_entry, last_entry, details)
         SELECT * FROM unnest($1::uuid[], $2::text[], $3::text[], $4::text[], $5::text[], $6::bigint[], $7::text[],
-            $8::text[], $9::text[], $10::uuid[], $11::uuid[], $12::date[], $13::date[], $14::bigint[], $15::bigint[])
+            $8::text[], $9::text[], $10::uuid[], $11::uuid[], $12::date[], $13::date[], $14::bigint[], $15::bigint[], $26::jsonb[])
     )
     INSERT INTO entries (entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day, gl, default_gl)
     SELECT * FROM unnest($16::bigint[], $17::uuid[], $18::date[], $19::text[], $20::bigint[], $21::text[], $22::bigint[],
@@ -100,6 +101,8 @@ pub(crate) struct NewPosting {
     pub(crate) booking_day: Option<Date>,
     /// Value date, if it differs from the booking day.
     pub(crate) value_day: Option<Date>,
+    /// See `postings.details`.
+    pub(crate) details: Option<Box<PaymentDetails>>,
     /// Its entries, in order.
     pub(crate) legs: Vec<Leg>,
 }
@@ -120,6 +123,7 @@ impl NewPosting {
             reverses: None,
             booking_day: None,
             value_day: None,
+            details: None,
             legs: Vec::with_capacity(2),
         }
     }
@@ -190,6 +194,7 @@ struct Postings {
     value_day: Vec<Date>,
     first_entry: Vec<i64>,
     last_entry: Vec<i64>,
+    details: Vec<Option<Json<Box<PaymentDetails>>>>,
 }
 
 #[derive(Debug, Default)]
@@ -261,13 +266,14 @@ impl PostingRows {
         postings.value_day.push(value_day);
         postings.first_entry.push(first_entry);
         postings.last_entry.push(last_entry);
+        postings.details.push(draft.details.map(Json));
         Ok(())
     }
 
     /// The insert statement, or `None` if there are no rows.
     pub(crate) fn post(&self) -> Option<BoundStatement<'_>> {
         let (p, e) = (&self.postings, &self.entries);
-        let params: [&(dyn ToSql + Sync); 25] = [
+        let params: [&(dyn ToSql + Sync); 26] = [
             &p.posting,
             &p.kind,
             &p.state,
@@ -293,6 +299,7 @@ impl PostingRows {
             &e.value_day,
             &e.gl,
             &e.default_gl,
+            &p.details,
         ];
         (!p.posting.is_empty()).then(|| BoundStatement::new(POST, &params))
     }

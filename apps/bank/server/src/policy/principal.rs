@@ -125,7 +125,8 @@ impl Principal {
             | Scope::Publish
             | Scope::ImportsRead
             | Scope::ImportsWrite
-            | Scope::LegacyCredits => (centre && channel, "channels of member 0000"),
+            | Scope::LegacyCredits
+            | Scope::Clearing => (centre && channel, "channels of member 0000"),
         };
         let name = scope.name();
         if !eligible {

@@ -22,6 +22,7 @@ pub(crate) enum Scope {
     ImportsRead,
     ImportsWrite,
     LegacyCredits,
+    Clearing,
 }
 
 impl Scope {
@@ -47,6 +48,7 @@ impl Scope {
             Self::ImportsRead => "imports:read",
             Self::ImportsWrite => "imports:write",
             Self::LegacyCredits => "legacy-credits:write",
+            Self::Clearing => "clearing:write",
         }
     }
 
@@ -178,6 +180,7 @@ impl Scope {
                 Self::ImportsWrite
             }
             ("POST", "accounts/{account}/legacy-credits") => Self::LegacyCredits,
+            ("POST", "accounts/{account}/pacs.008") => Self::Clearing,
             _ => return None,
         })
     }

@@ -81,7 +81,7 @@ pub(super) struct CustomerRow {
     kind: &'static str,
     birth_date: Option<Date>,
     /// Canonical document key.
-    identity: String,
+    pub(super) identity: String,
     details: DocumentBody,
     valid_from: Date,
     valid_until: Option<Date>,

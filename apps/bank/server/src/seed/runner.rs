@@ -18,9 +18,14 @@ use crate::ledger::internal_accounts::CASH;
 use crate::ledger::locking::LockedAccounts;
 use crate::ledger::posting::PostingKind;
 use crate::ledger::writer::{Leg, NewPosting};
+use crate::operations::customers::claims::IdentityClaim;
 
 /// Customers per transaction: a few thousand entries, well within the statement timeout.
 const CUSTOMERS: usize = 500;
+/// Customers whose identity claims are examined per transaction.
+const CLAIMS: usize = 2_000;
+const INSERT_CLAIMS: &str =
+    "INSERT INTO identity_claims (digest, customer) SELECT * FROM unnest($1::text[], $2::text[]) ON CONFLICT DO NOTHING";
 /// Concurrent transactions per unit: one works while the other waits for its commit.
 const LANES: usize = 2;
 /// Payments attempted per account after its opening deposit.
@@ -50,11 +55,15 @@ pub async fn seed(
     unit.write(&SetFillFactor(HALF_FILL)).await?;
     // Include all accounts of the last customer, so that a larger bank extends a smaller one.
     let mut before = 0;
-    let customers = (0..).map(|number| Customer { number }).take_while(|customer| {
+    let customers = (0..).map(|number| Customer { number }).take_while(move |customer| {
         let wanted = before < accounts;
         before += customer.accounts();
         wanted
     });
+    let mut all = stream::iter(customers.clone()).chunks(CLAIMS);
+    while let Some(batch) = all.next().await {
+        unit.write(&SeedClaims(unit, batch)).await?;
+    }
     let ours = customers.filter(|customer| unit.unit().owns(customer.slot()));
     let mut batches = stream::iter(ours)
         .chunks(CUSTOMERS)
@@ -64,6 +73,24 @@ pub async fn seed(
         opened(&numbers);
     }
     unit.write(&SetFillFactor(FULL_FILL)).await
+}
+
+/// Claims those of the customers' documents that hash to the unit.
+struct SeedClaims<'a>(&'a UnitContext, Vec<Customer>);
+
+impl TransactionBody for SeedClaims<'_> {
+    type Output = ();
+    async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
+        let (mut digests, mut customers) = (Vec::new(), Vec::new());
+        for customer in &self.1 {
+            let claim = IdentityClaim::new(&customer.row().map_err(Failure::Rejected)?.identity, &customer.id());
+            if self.0.unit().owns(claim.slot()) {
+                digests.push(claim.digest);
+                customers.push(claim.customer);
+            }
+        }
+        tx.query(INSERT_CLAIMS, &[&digests, &customers]).await.map(drop)
+    }
 }
 
 struct SetFillFactor(&'static str);

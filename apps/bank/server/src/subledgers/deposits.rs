@@ -10,7 +10,6 @@ use dujiang_bank_domain::end_of_day::deposits::{
 };
 use dujiang_bank_domain::end_of_day::posting::AccountRef;
 use dujiang_bank_domain::rules::accrual::{Accrual, AccrualParts};
-use dujiang_bank_domain::rules::interest::{ATOMS_PER_MINOR, Interest};
 use dujiang_bank_domain::rules::product::line::Agreement;
 use dujiang_bank_domain::rules::replay::Movement;
 use dujiang_bank_domain::rules::{InterestTerms, Opening};
@@ -19,6 +18,7 @@ use jiff::civil::Date;
 use tokio_postgres::Row;
 use tokio_postgres::types::ToSql;
 
+use super::loans::{interest, interest_parts};
 use super::posting::{account_refs, post_end_of_day};
 use super::slice::{SliceProgress, bounds};
 use super::{overdrafts, time_deposits};
@@ -59,7 +59,8 @@ const ROWS: &str = "
     SELECT slice.account, currency, member, branch, product, product_version, cohort, opened_on, imported_interest_minor,
         (balance_minor - coalesce(later.minor, 0))::bigint AS balance_minor, backdated.account IS NOT NULL AS backdated,
         until, period, exact_minor, exact_atoms, balance_days::text[] AS balance_days,
-        settled_interest_minor, settled_tax_minor, booked_minor, paid_to
+        settled_interest_minor, settled_tax_minor, booked_minor, paid_to,
+        overdraft_minor, overdraft_atoms, settled_overdraft_minor, booked_overdraft_minor
     FROM slice LEFT JOIN later USING (account) LEFT JOIN backdated USING (account) LEFT JOIN accrual USING (account)
         LEFT JOIN paid_elsewhere USING (account)
     ORDER BY account";
@@ -70,29 +71,34 @@ const MOVEMENTS: &str = "
     WHERE entries.account = ANY($1) AND entries.booking_day <= $2::date
         AND NOT (postings.account = entries.account AND kind IN ('interest', 'interest_tax'))
     ORDER BY entry";
-/// Skips accounts already processed for day `$10`. Accounts are sorted by number. Entries without an explicit
+/// Skips accounts already processed for day `$14`. Accounts are sorted by number. Entries without an explicit
 /// GL key are customer activity; only the others need a posting lookup.
 const UPDATE: &str = "
     WITH moved AS MATERIALIZED (
         SELECT DISTINCT account FROM entries
-        WHERE booking_day = $10::date AND account BETWEEN ($2::text[])[1] AND ($2::text[])[cardinality($2::text[])]
+        WHERE booking_day = $14::date AND account BETWEEN ($2::text[])[1] AND ($2::text[])[cardinality($2::text[])]
             AND (gl IS NULL OR is_customer_activity((SELECT kind FROM postings WHERE postings.posting = entries.posting)))
     )
     UPDATE deposit_state SET until = $1::date, period = new.period, exact_minor = new.exact_minor,
         exact_atoms = new.exact_atoms, balance_days = new.balance_days::numeric[],
         settled_interest_minor = new.interest, settled_tax_minor = new.tax, booked_minor = new.booked,
-        last_activity_on = CASE WHEN last_activity_on IS NOT NULL AND new.account IN (SELECT account FROM moved) THEN $10::date
+        overdraft_minor = owed, overdraft_atoms = owed_atoms, settled_overdraft_minor = charged, booked_overdraft_minor = owed_booked,
+        last_activity_on = CASE WHEN last_activity_on IS NOT NULL AND new.account IN (SELECT account FROM moved) THEN $14::date
             ELSE last_activity_on END
-    FROM unnest($2::text[], $3::date[], $4::bigint[], $5::bigint[], $6::text[], $7::bigint[], $8::bigint[], $9::bigint[])
-        AS new (account, period, exact_minor, exact_atoms, balance_days, interest, tax, booked)
-    WHERE deposit_state.account = new.account AND deposit_state.until <= $10::date
+    FROM unnest($2::text[], $3::date[], $4::bigint[], $5::bigint[], $6::text[], $7::bigint[], $8::bigint[], $9::bigint[],
+        $10::bigint[], $11::bigint[], $12::bigint[], $13::bigint[])
+        AS new (account, period, exact_minor, exact_atoms, balance_days, interest, tax, booked, owed, owed_atoms, charged, owed_booked)
+    WHERE deposit_state.account = new.account AND deposit_state.until <= $14::date
     RETURNING 1";
 const INSERT: &str = "
     INSERT INTO deposit_state (account, until, period, exact_minor, exact_atoms, balance_days,
-        settled_interest_minor, settled_tax_minor, booked_minor, last_activity_on)
-    SELECT account, $1::date, period, exact_minor, exact_atoms, balance_days::numeric[], interest, tax, booked, $1::date - 1
-    FROM unnest($2::text[], $3::date[], $4::bigint[], $5::bigint[], $6::text[], $7::bigint[], $8::bigint[], $9::bigint[])
-        AS new (account, period, exact_minor, exact_atoms, balance_days, interest, tax, booked)
+        settled_interest_minor, settled_tax_minor, booked_minor, last_activity_on,
+        overdraft_minor, overdraft_atoms, settled_overdraft_minor, booked_overdraft_minor)
+    SELECT account, $1::date, period, exact_minor, exact_atoms, balance_days::numeric[], interest, tax, booked, $1::date - 1,
+        owed, owed_atoms, charged, owed_booked
+    FROM unnest($2::text[], $3::date[], $4::bigint[], $5::bigint[], $6::text[], $7::bigint[], $8::bigint[], $9::bigint[],
+        $10::bigint[], $11::bigint[], $12::bigint[], $13::bigint[])
+        AS new (account, period, exact_minor, exact_atoms, balance_days, interest, tax, booked, owed, owed_atoms, charged, owed_booked)
     RETURNING 1";
 
 /// Accrues the day's interest for the next slice of a range.
@@ -315,7 +321,6 @@ async fn movements(
 /// Decodes the accrual state. Overdraft state is read separately.
 fn state(row: &Row, currency: dujiang_bank_domain::Currency) -> Result<Option<DepositState>, Failure> {
     let Some(until) = row.try_get::<_, Option<Date>>("until")? else { return Ok(None) };
-    let (minor, atoms): (i64, i64) = (row.try_get("exact_minor")?, row.try_get("exact_atoms")?);
     let balance_days: Option<Vec<String>> = row.try_get("balance_days")?;
     let malformed = |_| Failure::internal("malformed balance_days in deposit_state");
     let minor_days = balance_days
@@ -327,7 +332,8 @@ fn state(row: &Row, currency: dujiang_bank_domain::Currency) -> Result<Option<De
     let parts = AccrualParts {
         from: row.try_get("period")?,
         until,
-        exact: Interest::from_atoms(i128::from(minor) * ATOMS_PER_MINOR + i128::from(atoms)),
+        exact: interest(row, "exact_minor", "exact_atoms")?,
+        overdraft: interest(row, "overdraft_minor", "overdraft_atoms")?,
         minor_days,
     };
     Ok(Some(DepositState {
@@ -335,8 +341,10 @@ fn state(row: &Row, currency: dujiang_bank_domain::Currency) -> Result<Option<De
         settled: Totals {
             interest_minor: row.try_get("settled_interest_minor")?,
             tax_minor: row.try_get("settled_tax_minor")?,
+            overdraft_minor: row.try_get("settled_overdraft_minor")?,
         },
         booked_minor: row.try_get("booked_minor")?,
+        booked_overdraft_minor: row.try_get("booked_overdraft_minor")?,
         overdraft: None,
     }))
 }
@@ -353,17 +361,18 @@ struct Columns {
     interest: Vec<i64>,
     tax: Vec<i64>,
     booked: Vec<i64>,
+    /// Overdraft interest: the accrual's minor units and atoms, then the settled and booked totals.
+    overdraft: [Vec<i64>; 4],
 }
 
 impl Columns {
     fn add(&mut self, account: AccountNumber, state: &DepositState) -> Result<(), Failure> {
-        let out_of_range =
-            |_| Failure::internal(format!("the interest of account {account} is out of range"));
         let parts = state.accrual.parts();
-        let atoms = parts.exact.atoms();
-        let to_i64 = |number: i128| i64::try_from(number).map_err(out_of_range);
-        self.exact_minor.push(to_i64(atoms.div_euclid(ATOMS_PER_MINOR))?);
-        self.exact_atoms.push(to_i64(atoms.rem_euclid(ATOMS_PER_MINOR))?);
+        let ((minor, atoms), (owed, owed_atoms)) = (interest_parts(parts.exact)?, interest_parts(parts.overdraft)?);
+        self.exact_minor.push(minor);
+        self.exact_atoms.push(atoms);
+        let overdraft = [owed, owed_atoms, state.settled.overdraft_minor, state.booked_overdraft_minor];
+        self.overdraft.iter_mut().zip(overdraft).for_each(|(column, value)| column.push(value));
         self.until = Some(parts.until);
         self.account.push(account.to_string());
         self.period.push(parts.from);
@@ -374,7 +383,7 @@ impl Columns {
         Ok(())
     }
 
-    /// Writes the states; the optional day is `$10` of [`UPDATE`].
+    /// Writes the states; the optional day is `$14` of [`UPDATE`].
     async fn write(
         &self,
         tx: &Transaction,
@@ -393,6 +402,7 @@ impl Columns {
             &self.tax,
             &self.booked,
         ];
+        params.extend(self.overdraft.iter().map(|column| column as &(dyn ToSql + Sync)));
         params.extend(processed_day.map(|day| day as &(dyn ToSql + Sync)));
         let written = tx.query(sql, &params).await?;
         if written.len() == self.account.len() { Ok(()) } else { Err(concurrent_update()) }

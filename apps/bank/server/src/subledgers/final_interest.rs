@@ -72,10 +72,7 @@ pub(crate) async fn settle_interest(tx: &Transaction, account: AccountNumber) ->
         close(open, deposit, &catalog.rates, accounting_rules()?).map_err(|error| internal_error(&error))?;
     deposits::save(tx, open, &rows, &closed).await?;
     let now = closed.states.first().map_or(before, |(_, state)| state.settled);
-    Ok(Totals {
-        interest_minor: now.interest_minor - before.interest_minor,
-        tax_minor: now.tax_minor - before.tax_minor,
-    })
+    now.less(before).map_err(|error| internal_error(&error))
 }
 
 /// True if a loan repaid from the account is outstanding. Written-off loans are excluded.

@@ -137,14 +137,15 @@ pub(crate) async fn read(
     rows.into_iter().zip(&found).map(complete).collect()
 }
 
-fn interest(row: &Row, minor: &str, atoms: &str) -> Result<Interest, Failure> {
+/// Decodes exact interest from its two columns.
+pub(super) fn interest(row: &Row, minor: &str, atoms: &str) -> Result<Interest, Failure> {
     let (minor, atoms): (i64, i64) = (row.try_get(minor)?, row.try_get(atoms)?);
     Ok(Interest::from_atoms(i128::from(minor) * ATOMS_PER_MINOR + i128::from(atoms)))
 }
 
 /// Splits interest into whole minor units and remaining atoms.
-fn parts(interest: Interest) -> Result<(i64, i64), Failure> {
-    let out_of_range = |_| Failure::internal("a penalty is out of range");
+pub(super) fn interest_parts(interest: Interest) -> Result<(i64, i64), Failure> {
+    let out_of_range = |_| Failure::internal("an amount of interest is out of range");
     let atoms = interest.atoms();
     let minor = i64::try_from(atoms.div_euclid(ATOMS_PER_MINOR)).map_err(out_of_range)?;
     Ok((minor, i64::try_from(atoms.rem_euclid(ATOMS_PER_MINOR)).map_err(out_of_range)?))
@@ -161,7 +162,7 @@ fn loan(row: &Row) -> Result<LoanRow, Failure> {
     let (currency, until) = (currency_of(row)?, row.try_get("until")?);
     let drawn = |minor| -> Result<RevolvingBalance, Failure> {
         let exact = interest(row, "exact_minor", "exact_atoms")?;
-        let parts = AccrualParts { from: row.try_get("period")?, until, exact, minor_days: Vec::new() };
+        let parts = AccrualParts { from: row.try_get("period")?, until, exact, overdraft: Interest::ZERO, minor_days: Vec::new() };
         Ok(RevolvingBalance { minor, accrual: Accrual::from_parts(parts, currency) })
     };
     let credit = row.try_get::<_, Option<i64>>("drawn_minor")?.map(drawn).transpose()?;
@@ -252,7 +253,7 @@ pub(crate) async fn write_states(
 ) -> Result<(), Failure> {
     let Some(until) = states.first().map(|(_, state)| state.until) else { return Ok(()) };
     let account: Vec<String> = states.iter().map(|(account, _)| account.to_string()).collect();
-    let penalties = states.iter().map(|(_, state)| parts(state.penalty)).collect::<Result<Vec<_>, _>>()?;
+    let penalties = states.iter().map(|(_, state)| interest_parts(state.penalty)).collect::<Result<Vec<_>, _>>()?;
     let (penalty, atoms): (Vec<i64>, Vec<i64>) = penalties.into_iter().unzip();
     let column = |of: fn(&LoanState) -> i64| states.iter().map(|(_, state)| of(state)).collect::<Vec<i64>>();
     let class = states.iter().map(|(_, state)| enum_to_text(&state.class)).collect::<Result<Vec<_>, _>>()?;
@@ -293,7 +294,7 @@ pub(crate) async fn write_credit(
     let drawn: Vec<i64> = credits.iter().map(|(_, drawn)| drawn.minor).collect();
     let accruals: Vec<AccrualParts> = credits.iter().map(|(_, drawn)| drawn.accrual.parts()).collect();
     let period: Vec<Date> = accruals.iter().map(|accrual| accrual.from).collect();
-    let exact = accruals.iter().map(|accrual| parts(accrual.exact)).collect::<Result<Vec<_>, _>>()?;
+    let exact = accruals.iter().map(|accrual| interest_parts(accrual.exact)).collect::<Result<Vec<_>, _>>()?;
     let (minor, atoms): (Vec<i64>, Vec<i64>) = exact.into_iter().unzip();
     tx.query(UPSERT_CREDIT, &[&account, &drawn, &period, &minor, &atoms]).await.map(drop)
 }
@@ -342,7 +343,7 @@ impl InstalmentColumns {
         let number = |due: &InstalmentState| {
             i16::try_from(due.instalment.number).map_err(|_| Failure::internal("too many instalments"))
         };
-        let graces = dues.iter().map(|(_, due)| parts(due.in_grace)).collect::<Result<Vec<_>, _>>()?;
+        let graces = dues.iter().map(|(_, due)| interest_parts(due.in_grace)).collect::<Result<Vec<_>, _>>()?;
         let (grace, atoms) = graces.into_iter().unzip();
         Ok(Self {
             account: dues.iter().map(|(account, _)| account.to_string()).collect(),
@@ -399,7 +400,7 @@ mod tests {
     #[test]
     fn stores_interest_exactly() {
         for atoms in [0, 1, ATOMS_PER_MINOR - 1, ATOMS_PER_MINOR * 7 + 3, -1] {
-            let (minor, rest) = parts(Interest::from_atoms(atoms)).unwrap();
+            let (minor, rest) = interest_parts(Interest::from_atoms(atoms)).unwrap();
             assert!(rest >= 0 && i128::from(minor) * ATOMS_PER_MINOR + i128::from(rest) == atoms);
         }
         assert_eq!(enum_to_text(&RiskClass::SpecialMention).unwrap(), "special_mention");

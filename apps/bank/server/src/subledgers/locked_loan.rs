@@ -58,6 +58,11 @@ impl LockedLoan {
         &self.product
     }
 
+    /// The repayment account, as it was when the loan was locked.
+    pub(crate) fn source(&self) -> &LockedAccount {
+        &self.source
+    }
+
     /// The repayment account's number.
     pub(crate) fn repaid_from(&self) -> Result<AccountNumber, Failure> {
         let source = self.row.repaid_from.as_ref().map(|end| end.account);

@@ -93,11 +93,11 @@ async fn post_all(
     let moved: Vec<AccountNumber> = moved.into_iter().collect();
     let entries = postings.iter().map(|posting| posting.lines.len()).sum();
     let (mut accounts, mut writer) = LockedAccounts::lock(tx, &moved, entries).await?;
-    // Post clawbacks last, after credits such as the related tax refund.
-    let (clawbacks, others): (Vec<&Posting>, Vec<&Posting>) =
-        postings.iter().partition(|posting| is_interest_clawback(posting));
+    // Post interest debits last, after credits such as the related tax refund.
+    let (debits, others): (Vec<&Posting>, Vec<&Posting>) =
+        postings.iter().partition(|posting| is_interest_debit(posting, ends));
     let mut drafts = Vec::with_capacity(postings.len());
-    for posting in others.into_iter().chain(clawbacks) {
+    for posting in others.into_iter().chain(debits) {
         let mut draft = header(posting, source)?;
         for line in &posting.lines {
             drafts.extend(shortfall(&draft, line, ends, &mut accounts)?);
@@ -113,10 +113,10 @@ async fn post_all(
     record_receivables(tx, &short).await
 }
 
-/// True if the posting debits interest from the customer: its first line credits interest payable.
-fn is_interest_clawback(posting: &Posting) -> bool {
-    let debt = posting.lines.first().map(|line| line.entry.side);
-    posting.key.kind == DomainKind::Interest && debt == Some(Side::Credit)
+/// True if the posting debits a customer with overdraft interest, or with interest that was paid in excess.
+fn is_interest_debit(posting: &Posting, ends: &BTreeMap<AccountNumber, &AccountRef>) -> bool {
+    let is_debit = |line: &Line| line.entry.side == Side::Debit && matches!(owner(line, ends), Ok(Some(_)));
+    posting.key.kind == DomainKind::Interest && posting.lines.iter().any(is_debit)
 }
 
 /// Deterministic posting ID (UUID version 8) from the booking day and a hash of the key. It cannot collide

@@ -20,6 +20,7 @@ use crate::policy::principal::{Mode, Principal, PrincipalType, Resource};
 use crate::policy::scope::Scope;
 
 const PAYEE: &str = "SELECT to_account FROM postings WHERE posting = $1 AND kind = 'transfer'";
+const OF_LOAN: &str = "SELECT FROM postings WHERE posting = $1 AND kind IN ('repayment', 'loan_drawn')";
 const PRINCIPAL: &str = "SELECT abs(balance_minor) AS minor, currency FROM accounts WHERE account = $1";
 /// Locks the account so that the balance cannot grow between the limit check and execution.
 const BALANCE: &str =
@@ -70,14 +71,14 @@ impl Task {
         }
     }
 
-    /// True if the task can release more than its assessed amount, such as unsettled interest or an
-    /// overdraft.
-    pub(crate) fn always_needs_checker(&self) -> bool {
-        match self {
+    /// True if the task can release more than its assessed amount, such as unsettled interest or an overdraft, or changes a debt.
+    pub(crate) async fn always_needs_checker(&self, tx: &Transaction) -> Result<bool, Failure> {
+        Ok(match self {
             Self::Lift { .. } | Self::AccountStep { to: Some(_), .. } => true,
             Self::Opening(opening) => opening.interest_to.is_some(),
+            Self::Reversal { posting, .. } => tx.query_opt(OF_LOAN, &[posting]).await?.is_some(),
             _ => false,
-        }
+        })
     }
 
     /// Fails with `identity.forbidden` unless the principal reaches every resource that the task names.

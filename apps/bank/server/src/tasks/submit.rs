@@ -107,7 +107,7 @@ impl<'a> NewOrder<'a> {
     /// Decides whether the officer may act alone, needs a checker or is denied.
     pub(super) async fn decide(&self, tx: &Transaction) -> Result<Decision, Failure> {
         let decision = self.decide_by_authority(tx).await?;
-        if decision == Decision::Allowed && self.task.always_needs_checker() {
+        if decision == Decision::Allowed && self.task.always_needs_checker(tx).await? {
             return Ok(Decision::NeedsChecker(self.officer.role.max(Role::SeniorTeller)));
         }
         Ok(decision)

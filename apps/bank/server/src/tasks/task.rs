@@ -16,6 +16,7 @@ use crate::common::errors::internal_error;
 use crate::engine::instruction::{InstructionKind, PostingInstruction};
 use crate::engine::payee::Payee;
 use crate::engine::unbatched::UnbatchedInstruction;
+use crate::ledger::details::PaymentDetails;
 use crate::operations::accounts::closure::CloseAccount;
 use crate::operations::accounts::opening::OpenAccount;
 use crate::operations::accounts::states::{ChangeAccountState, LiftBlock, PlaceBlock};
@@ -49,11 +50,20 @@ pub(crate) enum Task {
     /// Cash withdrawal.
     Withdrawal { from: AccountNumber, amount: Money, text: String, value_day: Option<Date> },
     /// Transfer between accounts of this bank.
-    Transfer { from: AccountNumber, to: AccountNumber, amount: Money, text: String, value_day: Option<Date> },
+    Transfer { from: AccountNumber, to: AccountNumber, amount: Money, text: String, value_day: Option<Date>,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        details: Option<Box<PaymentDetails>>,
+},
     /// A transfer to a legacy account or card number.
-    LegacyTransfer { from: AccountNumber, to: String, amount: Money, text: String },
+    LegacyTransfer { from: AccountNumber, to: String, amount: Money, text: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        details: Option<Box<PaymentDetails>>,
+},
     /// A payment to another bank.
-    Payment { from: AccountNumber, to: Payee, amount: Money, text: String },
+    Payment { from: AccountNumber, to: Payee, amount: Money, text: String,
+        #[serde(default, skip_serializing_if = "Option::is_none")]
+        details: Option<Box<PaymentDetails>>,
+},
     /// A time deposit is opened from a current account.
     TimeDeposit {
         from: AccountNumber,
@@ -138,15 +148,15 @@ pub(crate) enum Task {
 impl Task {
     /// The task that corresponds to a posting instruction.
     pub(crate) fn from_instruction(instruction: &PostingInstruction, value_day: Option<Date>) -> Self {
-        let (amount, text) = (instruction.amount, instruction.text.clone());
+        let (amount, text, details) = (instruction.amount, instruction.text.clone(), instruction.details.clone());
         match instruction.kind.clone() {
             InstructionKind::Deposit { to } => Self::Deposit { to, amount, text, value_day },
             InstructionKind::Withdrawal { from } => Self::Withdrawal { from, amount, text, value_day },
             InstructionKind::Transfer { from, to, .. } => {
-                Self::Transfer { from, to, amount, text, value_day }
+                Self::Transfer { from, to, amount, text, value_day, details }
             }
-            InstructionKind::LegacyTransfer { from, to } => Self::LegacyTransfer { from, to, amount, text },
-            InstructionKind::Payment { from, to } => Self::Payment { from, to, amount, text },
+            InstructionKind::LegacyTransfer { from, to } => Self::LegacyTransfer { from, to, amount, text, details },
+            InstructionKind::Payment { from, to } => Self::Payment { from, to, amount, text, details },
         }
     }
 
@@ -280,24 +290,25 @@ impl Task {
         officer: Option<&str>,
     ) -> Result<StoredResponse, Failure> {
         let (unit, peers) = (context.unit(), || PeerUnits::of(context));
-        let post = |kind, amount, text, value_day| {
-            post(tx, PostingInstruction::new(key, kind, amount, text), value_day)
+        let post = |kind, amount, text, value_day, details: &Option<_>| {
+            let details = details.clone();
+            post(tx, PostingInstruction { details, ..PostingInstruction::new(key, kind, amount, text) }, value_day)
         };
         match self {
             &Self::Deposit { to, amount, ref text, value_day } => {
-                post(InstructionKind::Deposit { to }, amount, text, value_day).await
+                post(InstructionKind::Deposit { to }, amount, text, value_day, &None).await
             }
             &Self::Withdrawal { from, amount, ref text, value_day } => {
-                post(InstructionKind::Withdrawal { from }, amount, text, value_day).await
+                post(InstructionKind::Withdrawal { from }, amount, text, value_day, &None).await
             }
-            &Self::Transfer { from, to, amount, ref text, value_day } => {
-                post(InstructionKind::transfer(unit, from, to), amount, text, value_day).await
+            &Self::Transfer { from, to, amount, ref text, value_day, ref details } => {
+                post(InstructionKind::transfer(unit, from, to), amount, text, value_day, details).await
             }
-            &Self::LegacyTransfer { from, ref to, amount, ref text } => {
-                post(InstructionKind::LegacyTransfer { from, to: to.clone() }, amount, text, None).await
+            &Self::LegacyTransfer { from, ref to, amount, ref text, ref details } => {
+                post(InstructionKind::LegacyTransfer { from, to: to.clone() }, amount, text, None, details).await
             }
-            &Self::Payment { from, ref to, amount, ref text } => {
-                post(InstructionKind::Payment { from, to: to.clone() }, amount, text, None).await
+            &Self::Payment { from, ref to, amount, ref text, ref details } => {
+                post(InstructionKind::Payment { from, to: to.clone() }, amount, text, None, details).await
             }
             &Self::TimeDeposit { from, ref product, amount, months, renews } => {
                 OpenTimeDeposit { from, product, amount, months, renews }.run(tx).await
@@ -341,7 +352,7 @@ impl Task {
                 ReleaseSuspense { account: *account, item: *item, to: *to, text, key }.run(tx).await
             }
             Self::Document { customer, request: shown } => {
-                AddIdentityDocument { customer, request: shown }.run(tx).await
+                AddIdentityDocument { customer, request: shown, context }.run(tx).await
             }
             Self::Relation { customer, relation } => {
                 AddRelation { customer, request: relation }.run(tx).await

@@ -75,13 +75,12 @@ fn check_outcome(ledger: &Ledger, id: Uuid, out: &Posting, violations: &mut Viol
     if out.state == expected.state() {
         return;
     }
-    let (rule, message) = match out.state.as_str() {
-        "in_transit" => (Rule::NotSettled, "it is not posted yet"),
-        _ => (Rule::ClearingMismatch, "it was posted differently"),
-    };
-    let message =
-        format!("payment {id} has the counterparty outcome {expected:?}, and {message}: it is {}", out.state);
-    violations.add(rule, Some(&ledger.unit), message);
+    let message = format!("payment {id} has the counterparty outcome {expected:?}, but it is {}", out.state);
+    if out.state == "in_transit" {
+        violations.add_unsettled(id, &ledger.unit, message);
+    } else {
+        violations.add(Rule::ClearingMismatch, Some(&ledger.unit), message);
+    }
 }
 
 /// Checks that each repayment credited the right account once, and that there are no other incoming payments.

@@ -91,7 +91,7 @@ fn check_out(ledger: &Ledger, id: Uuid, out: &Posting, legs: &Legs<'_>, violatio
         );
         violations.add(Rule::TransferMismatch, unit, what);
     } else if legs.is_in_transit() || out.state == "in_transit" {
-        violations.add(Rule::NotSettled, unit, format!("transfer {id} is still in transit"));
+        violations.add_unsettled(id, &ledger.unit, format!("transfer {id} is still in transit"));
     }
     for (other, arrival, posting) in &legs.arrived {
         let payee = posting.entries.iter().find(|entry| entry.account != IN_TRANSIT);

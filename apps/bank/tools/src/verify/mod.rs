@@ -17,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use dujiang_drill::Failure;
+use futures_util::future::try_join_all;
 
 use self::report::Violations;
 use self::snapshot::Ledger;
@@ -60,10 +61,8 @@ pub async fn verify(
     let settled = started_at.elapsed();
     let mut units = BTreeMap::new();
     let mut all = Vec::with_capacity(primaries.len());
-    // Take all snapshots before reading, to keep them close in time.
-    for primary in &primaries {
-        primary.begin_snapshot().await?;
-    }
+    // Concurrently, so that no message is likely to be both sent and applied between two of them.
+    try_join_all(primaries.iter().map(source::Primary::begin_snapshot)).await?;
     for primary in &primaries {
         progress(&format!("reading the ledger of {} in {}", primary.unit, primary.dc));
         let ledger = snapshot::read(primary).await?;
@@ -82,6 +81,7 @@ pub async fn verify(
         journal,
 
         settled_s: settled.as_secs_f64(),
+        backlog: violations.backlog,
         violation_count: violations.count,
         violations: violations.listed,
     })

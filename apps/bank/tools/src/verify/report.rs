@@ -4,10 +4,14 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use dujiang_api::{DcId, UnitId};
+use jiff::Timestamp;
 use serde::Serialize;
+use uuid::Uuid;
 
 /// Further violations of a rule are only counted.
 const LISTED_PER_RULE: usize = 10;
+/// A payment that is in transit for longer is stuck.
+const BACKLOG_AGE_MAX_S: i64 = 300;
 
 /// The invariants, each named after its violation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
@@ -47,7 +51,7 @@ pub enum Rule {
     ReversalMismatch,
     /// An account's held amount equals its open holds, and each capture is posted once.
     HoldMismatch,
-    /// Cross-unit messages and interbank responses are eventually posted.
+    /// Cross-unit messages and interbank responses are posted within five minutes.
     NotSettled,
     /// An account is stored in the unit that owns its slot.
     Misplaced,
@@ -90,9 +94,21 @@ impl fmt::Display for Violation {
 pub(super) struct Violations {
     pub(super) listed: Vec<Violation>,
     pub(super) count: u64,
+    /// See [`Report::backlog`].
+    pub(super) backlog: u64,
 }
 
 impl Violations {
+    /// Counts a payment in transit as backlog if it is recent, and otherwise as a violation.
+    pub(super) fn add_unsettled(&mut self, posting: Uuid, unit: &UnitId, message: String) {
+        let age = posting.get_timestamp().map(|sent| Timestamp::now().as_second() - sent.to_unix().0.cast_signed());
+        if age.is_some_and(|age| age < BACKLOG_AGE_MAX_S) {
+            self.backlog += 1;
+        } else {
+            self.add(Rule::NotSettled, Some(unit), message);
+        }
+    }
+
     pub(crate) fn add(&mut self, rule: Rule, unit: Option<&UnitId>, message: impl Into<String>) {
         self.count += 1;
         if self.listed.iter().filter(|violation| violation.rule == rule).count() < LISTED_PER_RULE {
@@ -112,6 +128,8 @@ pub struct Report {
 
     /// Seconds spent waiting for messages in flight.
     pub settled_s: f64,
+    /// Transfers and payments that have been in transit for less than five minutes, and are otherwise consistent.
+    pub backlog: u64,
     /// Number of violations, including unlisted ones.
     pub violation_count: u64,
     /// The first violations of each rule.

@@ -9,6 +9,8 @@ use super::mix::Mix;
 use crate::load::{Client, Load, Options, RetryPolicy};
 use crate::request::Request;
 
+/// Shared by all customers, because the simulated counterparty pays back to any account under the name of the payer.
+const CUSTOMER_NAME: &str = "Load Customer";
 const CONCURRENCY: usize = 16;
 const DEPOSIT_MINOR: i64 = 10_000_000;
 /// Some accounts start low, to exercise rejections for insufficient funds.
@@ -49,7 +51,7 @@ pub(crate) async fn open_account(
     limit_minor: i64,
 ) -> Result<String, Failure> {
     let request =
-        Request::OpenCustomer { customer: customer.to_owned(), name: format!("Customer {customer}") };
+        Request::OpenCustomer { customer: customer.to_owned(), name: CUSTOMER_NAME.to_owned() };
     client.require(&format!("{customer}-open"), gateway_index, &request).await?;
     let request =
         Request::OpenAccount { customer: customer.to_owned(), currency: Currency::CNY, limit_minor };

@@ -7,7 +7,7 @@ mod write;
 
 use jiff::civil::Date;
 
-use crate::messages::common::{Account, Agent, CodeChoice, Party};
+use crate::messages::common::{Account, Agent, CodeChoice, Party, Remittance};
 use crate::messages::date_time::IsoDateTime;
 use crate::messages::error::{MessageError, MessageErrorCode, Scope};
 use crate::money::Money;
@@ -67,8 +67,10 @@ pub struct Details {
     pub creditor_account: Option<Account>,
     /// Purpose.
     pub purpose: Option<CodeChoice>,
-    /// Unstructured remittance information, at most 140 characters per line.
-    pub remittance: Vec<String>,
+    /// Remittance information.
+    pub remittance: Remittance,
+    /// Why the payment was returned (`RtrInf/Rsn`), if this entry is its return.
+    pub return_reason: Option<CodeChoice>,
 }
 
 /// A statement entry (`Ntry`).

@@ -6,7 +6,7 @@ use super::summary::Summary;
 use super::{Balance, Details, Entry, NAMESPACE, SCHEMA, Statement, Statements, TransactionCode, path_of};
 use crate::messages::common::{
     Account, Agent, CodeChoice, Party, missing_element, optional_date, optional_text, parse_document,
-    read_remittance, required, required_date_time, required_money, required_text,
+    Remittance, required, required_date_time, required_money, required_text,
 };
 use crate::messages::error::{MessageError, MessageErrorCode, MessageErrors, Scope};
 use crate::messages::schema::check;
@@ -15,7 +15,7 @@ use crate::money::Money;
 
 /// Parses statements and validates their schema, balances and totals.
 pub fn read(bytes: &[u8]) -> Result<Statements, MessageErrors> {
-    let document = parse_document(bytes, NAMESPACE)?;
+    let document = parse_document(bytes, &[NAMESPACE], &SCHEMA)?;
     check(&document.root, &SCHEMA).into_result()?;
     let body = required(&document.root, "BkToCstmrStmt")?;
     let header = required(body, "GrpHdr")?;
@@ -133,6 +133,7 @@ fn read_details(element: &Element) -> Result<Details, MessageError> {
         creditor: party("Cdtr")?,
         creditor_account: account("CdtrAcct")?,
         purpose: element.child("Purp").map(CodeChoice::read).transpose()?,
-        remittance: read_remittance(element),
+        remittance: Remittance::read(element),
+        return_reason: element.child("RtrInf").and_then(|it| it.child("Rsn")).map(CodeChoice::read).transpose()?,
     })
 }

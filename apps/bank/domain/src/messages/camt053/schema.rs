@@ -160,7 +160,7 @@ const DETAILS: Content = Content::Sequence(&[
     unsupported("RltdQties"),
     unsupported("FinInstrmId"),
     unsupported("Tax"),
-    unsupported("RtrInf"),
+    optional("RtrInf", Content::Sequence(&[one("Rsn", CODED)])),
     unsupported("CorpActn"),
     unsupported("SfkpgAcct"),
     unsupported("CshDpst"),

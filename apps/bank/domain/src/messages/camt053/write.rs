@@ -4,7 +4,7 @@ use jiff::civil::Date;
 
 use super::summary::Summary;
 use super::{Balance, Details, Entry, NAMESPACE, SCHEMA, Statement, Statements, path_of};
-use crate::messages::common::{Account, ElementBuilder, Party, write_document, write_remittance};
+use crate::messages::common::{Account, ElementBuilder, Party, write_document};
 use crate::messages::error::{MessageError, MessageErrorCode, MessageErrors, Scope};
 use crate::messages::xml::Element;
 use crate::money::Money;
@@ -120,6 +120,7 @@ fn write_details(details: &Details, amount: Money) -> Result<Element, MessageErr
     Ok(signed(ElementBuilder::new("TxDtls").optional(references), amount)?
         .optional(parties)
         .optional(details.purpose.as_ref().map(|purpose| purpose.write("Purp")))
-        .optional(write_remittance(&details.remittance))
+        .optional(details.remittance.write())
+        .optional(details.return_reason.as_ref().map(|it| Element::with("RtrInf", vec![it.write("Rsn")])))
         .build())
 }

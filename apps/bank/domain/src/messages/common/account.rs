@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::{CODED, CodeChoice, ElementBuilder, ID, optional_text, required, required_text};
 use crate::messages::error::MessageError;
-use crate::messages::schema::{Content, Value, one, optional, text, unsupported, value};
+use crate::messages::schema::{Content, Value, one, optional, text, ignored, value};
 use crate::messages::xml::Element;
 use crate::money::Currency;
 
@@ -14,7 +14,7 @@ pub(crate) const ACCOUNT: Content = Content::Sequence(&[
     optional("Tp", CODED),
     optional("Ccy", value(Value::Currency)),
     optional("Nm", text(70)),
-    unsupported("Prxy"),
+    ignored("Prxy"),
 ]);
 
 /// `AccountIdentification4Choice`.

@@ -3,14 +3,16 @@
 mod account;
 mod agent;
 mod party;
+mod remittance;
 
 use jiff::civil::Date;
 
 use crate::messages::TRANSFERS_MAX;
 use crate::messages::date_time::{IsoDateTime, parse_date};
 use crate::messages::error::{MessageError, MessageErrorCode, MessageErrors, Scope};
+use crate::messages::normalize::{normalize, upgrade};
 use crate::messages::schema::{
-    Content, ElementDecl, Validation, Value, one, optional, text, unsupported, value, zero_or_more,
+    Content, ElementDecl, Validation, Value, ignored, one, optional, text, value, zero_or_more,
 };
 use crate::messages::value::{amount, amount_text};
 use crate::messages::xml::{BYTES_MAX, Document, ELEMENTS_MAX, Element};
@@ -19,10 +21,12 @@ use crate::money::Money;
 pub use account::{Account, AccountId};
 pub use agent::{Agent, Branch, ClearingMember};
 pub use party::{Address, AddressLine, OtherId, Party, PartyId};
+pub use remittance::Remittance;
 
 pub(crate) use account::{ACCOUNT, ACCOUNT_ID};
 pub(crate) use agent::AGENT;
 pub(crate) use party::PARTY;
+pub(crate) use remittance::REMITTANCE;
 
 /// `Max35Text` identifier.
 pub(crate) const ID: Content = text(35);
@@ -51,7 +55,7 @@ pub(crate) const PAYMENT_TYPE: Content = Content::Sequence(&[
 /// `PaymentTypeInformation28`, for interbank messages.
 pub(crate) const INTERBANK_PAYMENT_TYPE: Content = Content::Sequence(&[
     optional("InstrPrty", URGENCY),
-    unsupported("ClrChanl"),
+    ignored("ClrChanl"),
     zero_or_more("SvcLvl", CODED),
     optional("LclInstrm", LOCAL_INSTRUMENT),
     optional("CtgyPurp", CODED),
@@ -62,10 +66,6 @@ const LOCAL_INSTRUMENT: Content = Content::Choice(&[one("Cd", value(Value::Exter
 
 /// `ChargeBearerType1Code`.
 pub(crate) const BEARER: Content = value(Value::Code(&["DEBT", "CRED", "SHAR", "SLEV"]));
-
-/// `RemittanceInformation16`.
-pub(crate) const REMITTANCE: Content =
-    Content::Sequence(&[zero_or_more("Ustrd", text(140)), unsupported("Strd")]);
 
 /// An external code or a proprietary value.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -162,17 +162,6 @@ impl PaymentType {
     }
 }
 
-/// Lines of unstructured remittance information.
-pub(crate) fn read_remittance(parent: &Element) -> Vec<String> {
-    let Some(element) = parent.child("RmtInf") else { return Vec::new() };
-    element.children_named("Ustrd").map(|line| line.text.clone()).collect()
-}
-
-pub(crate) fn write_remittance(lines: &[String]) -> Option<Element> {
-    let lines: Vec<_> = lines.iter().map(|line| Element::leaf("Ustrd", line)).collect();
-    (!lines.is_empty()).then(|| Element::with("RmtInf", lines))
-}
-
 /// Builds the error for a missing element that the parser requires.
 pub(crate) fn missing_element(parent: &Element, name: &str) -> MessageError {
     MessageError {
@@ -266,11 +255,19 @@ impl ElementBuilder {
     }
 }
 
-/// Parses the XML and checks its namespace and transaction count.
-pub(crate) fn parse_document(bytes: &[u8], namespace: &str) -> Result<Document, MessageErrors> {
-    let document = crate::messages::xml::parse(bytes)?;
-    if document.namespace == namespace {
+/// Parses the XML, checks its transaction count and normalizes it. The namespaces after the first are of the 2009 release.
+pub(crate) fn parse_document(
+    bytes: &[u8],
+    namespaces: &[&str],
+    schema: &ElementDecl,
+) -> Result<Document, MessageErrors> {
+    let (mut document, namespace) = (crate::messages::xml::parse(bytes)?, namespaces[0]);
+    if namespaces.contains(&document.namespace.as_str()) {
         check_counts(&document.root)?;
+        if document.namespace != namespace {
+            upgrade(&mut document.root);
+        }
+        normalize(&mut document.root, schema.content);
         return Ok(document);
     }
     let detail = format!(

@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::{CODED, CodeChoice, ElementBuilder, ID, required_text};
 use crate::messages::error::MessageError;
-use crate::messages::schema::{Content, Value, one, optional, text, unsupported, up_to, value, zero_or_more};
+use crate::messages::schema::{Content, Value, one, optional, text, ignored, up_to, value, zero_or_more};
 use crate::messages::xml::Element;
 
 /// `PartyIdentification135`.
@@ -13,7 +13,7 @@ pub(crate) const PARTY: Content = Content::Sequence(&[
     optional("PstlAdr", ADDRESS),
     optional("Id", Content::Choice(&[one("OrgId", ORGANISATION), one("PrvtId", PERSON)])),
     optional("CtryOfRes", value(Value::Country)),
-    unsupported("CtctDtls"),
+    ignored("CtctDtls"),
 ]);
 
 const ORGANISATION: Content = Content::Sequence(&[
@@ -22,14 +22,14 @@ const ORGANISATION: Content = Content::Sequence(&[
     zero_or_more("Othr", OTHER),
 ]);
 
-const PERSON: Content = Content::Sequence(&[unsupported("DtAndPlcOfBirth"), zero_or_more("Othr", OTHER)]);
+const PERSON: Content = Content::Sequence(&[ignored("DtAndPlcOfBirth"), zero_or_more("Othr", OTHER)]);
 
 pub(super) const OTHER: Content =
     Content::Sequence(&[one("Id", ID), optional("SchmeNm", CODED), optional("Issr", ID)]);
 
 /// `PostalAddress24`.
 pub(super) const ADDRESS: Content = Content::Sequence(&[
-    unsupported("AdrTp"),
+    ignored("AdrTp"),
     optional("Dept", text(70)),
     optional("SubDept", text(70)),
     optional("StrtNm", text(70)),

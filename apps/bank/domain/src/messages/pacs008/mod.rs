@@ -7,7 +7,7 @@ mod write;
 
 use jiff::civil::Date;
 
-use crate::messages::common::{Account, Agent, ChargeBearer, CodeChoice, Party, PaymentType};
+use crate::messages::common::{Account, Agent, ChargeBearer, CodeChoice, Party, PaymentType, Remittance};
 use crate::messages::date_time::IsoDateTime;
 use crate::messages::error::MessageErrors;
 use crate::money::Money;
@@ -114,7 +114,7 @@ pub struct Transfer {
     pub priority: Option<Priority>,
     /// Acceptance time at the debtor agent.
     pub accepted: Option<IsoDateTime>,
-    /// Instructed amount, in the settlement currency.
+    /// Instructed amount, before charges and currency conversion.
     pub instructed: Option<Money>,
     /// Charge bearer.
     pub charge_bearer: ChargeBearer,
@@ -146,8 +146,8 @@ pub struct Transfer {
     pub ultimate_creditor: Option<Party>,
     /// Purpose.
     pub purpose: Option<CodeChoice>,
-    /// Unstructured remittance information, at most 140 characters per line.
-    pub remittance: Vec<String>,
+    /// Remittance information.
+    pub remittance: Remittance,
 }
 
 /// A rejected transfer, with the identifiers that could be parsed.

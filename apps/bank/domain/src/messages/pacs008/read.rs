@@ -5,7 +5,7 @@ use super::{Charge, Method, NAMESPACE, Priority, RejectedTransfer, SCHEMA, Settl
 use crate::messages::DateWindow;
 use crate::messages::common::{
     Account, Agent, ChargeBearer, CodeChoice, Party, PaymentType, optional_date, optional_money,
-    optional_text, parse_document, read_remittance, required, required_date_time, required_money,
+    optional_text, parse_document, Remittance, required, required_date_time, required_money,
     required_text,
 };
 use crate::messages::error::{MessageError, MessageErrors, Scope};
@@ -14,7 +14,7 @@ use crate::messages::xml::Element;
 
 /// Parses a message into valid and rejected transfers. `Err` rejects the whole message.
 pub fn read(bytes: &[u8], window: DateWindow) -> Result<Transfers, MessageErrors> {
-    let document = parse_document(bytes, NAMESPACE)?;
+    let document = parse_document(bytes, &[NAMESPACE], &SCHEMA)?;
     let mut validation = check(&document.root, &SCHEMA);
     let body = required(&document.root, "FIToFICstmrCdtTrf").map_err(MessageErrors::from)?;
     validate(body, Some(window), &mut validation);
@@ -99,6 +99,6 @@ fn transfer(element: &Element, header: &Element) -> Result<Transfer, MessageErro
         creditor_account: Account::read(required(element, "CdtrAcct")?)?,
         ultimate_creditor: party("UltmtCdtr")?,
         purpose: element.child("Purp").map(CodeChoice::read).transpose()?,
-        remittance: read_remittance(element),
+        remittance: Remittance::read(element),
     })
 }

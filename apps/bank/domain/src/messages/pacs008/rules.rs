@@ -4,7 +4,7 @@ use crate::messages::DateWindow;
 use crate::messages::common::{optional_date, optional_money};
 use crate::messages::error::{MessageError, MessageErrorCode, Scope};
 use crate::messages::schema::Validation;
-use crate::messages::totals::{SeenIds, Totals, validate_agents, validate_party_name};
+use crate::messages::totals::{SeenIds, Totals, require_elements, validate_agents};
 use crate::messages::xml::Element;
 use crate::money::{Currency, Money};
 
@@ -64,6 +64,14 @@ fn validate_total(body: &Element, header: &Element, validation: &mut Validation)
 
 fn validate_settlement(header: &Element, validation: &mut Validation) {
     let Some(settlement) = header.child("SttlmInf") else { return };
+    if settlement.text_at(&["SttlmMtd"]) == Some("COVE") {
+        validation.push(MessageError {
+            path: format!("{ROOT}/GrpHdr/SttlmInf/SttlmMtd"),
+            code: MessageErrorCode::ElementUnsupported,
+            detail: "cover payments are not accepted".into(),
+            scope: Scope::Message,
+        });
+    }
     let clearing = settlement.text_at(&["SttlmMtd"]) == Some("CLRG");
     let (name, detail) = if clearing {
         ("SttlmAcct", "not allowed with settlement method CLRG")
@@ -90,8 +98,8 @@ fn validate_transfer(
 ) {
     let agents = ["InstgAgt", "InstdAgt", "IntrmyAgt1", "DbtrAgt", "CdtrAgt"];
     validate_agents(transfer, &agents, path, scope, validation);
-    validate_party_name(transfer, "Dbtr", path, scope, validation);
-    validate_party_name(transfer, "Cdtr", path, scope, validation);
+    let required: [&[&str]; 4] = [&["Dbtr", "Nm"], &["DbtrAcct"], &["Cdtr", "Nm"], &["CdtrAcct"]];
+    require_elements(transfer, &required, path, scope, validation);
     let mut report = |name: &str, code, detail: String| {
         validation.push(MessageError { path: format!("{path}/{name}"), code, detail, scope });
     };
@@ -103,7 +111,7 @@ fn validate_transfer(
     if transfer.child("IntrBkSttlmDt").is_none() && header.child("IntrBkSttlmDt").is_none() {
         report(
             "IntrBkSttlmDt",
-            MessageErrorCode::ElementMissing,
+            MessageErrorCode::ElementRequired,
             "required in the group header or the transfer".into(),
         );
     }
@@ -111,12 +119,5 @@ fn validate_transfer(
         optional_date(transfer, "IntrBkSttlmDt").and_then(|day| window?.check_settlement(day))
     {
         report("IntrBkSttlmDt", code, detail);
-    }
-    let settled = optional_money(transfer, "IntrBkSttlmAmt");
-    if let (Some(settled), Some(instructed)) = (settled, optional_money(transfer, "InstdAmt"))
-        && settled.currency != instructed.currency
-    {
-        let detail = "must be in the settlement currency; conversion is unsupported".into();
-        report("InstdAmt", MessageErrorCode::CurrencyMixed, detail);
     }
 }

@@ -5,7 +5,7 @@ use crate::messages::common::{
     REMITTANCE, SUM,
 };
 use crate::messages::schema::{
-    Content, ElementDecl, Value, one, one_or_more, optional, unsupported, value, zero_or_more,
+    Content, ElementDecl, Value, one, one_or_more, optional, ignored, value, zero_or_more,
 };
 
 /// The message's schema.
@@ -14,14 +14,14 @@ pub const SCHEMA: ElementDecl = one("Document", Content::Sequence(&[one("FIToFIC
 const TRANSFERS: Content = Content::Sequence(&[
     one("GrpHdr", HEADER),
     one_or_more("CdtTrfTxInf", TRANSFER),
-    unsupported("SplmtryData"),
+    ignored("SplmtryData"),
 ]);
 
 /// `GroupHeader93`.
 const HEADER: Content = Content::Sequence(&[
     one("MsgId", ID),
     one("CreDtTm", DATE_TIME),
-    unsupported("BtchBookg"),
+    ignored("BtchBookg"),
     one("NbOfTxs", COUNT),
     optional("CtrlSum", SUM),
     optional("TtlIntrBkSttlmAmt", AMOUNT),
@@ -34,68 +34,68 @@ const HEADER: Content = Content::Sequence(&[
 
 /// `SettlementInstruction7`.
 const SETTLEMENT: Content = Content::Sequence(&[
-    one("SttlmMtd", value(Value::Code(&["INDA", "INGA", "CLRG"]))),
+    one("SttlmMtd", value(Value::Code(&["INDA", "INGA", "CLRG", "COVE"]))),
     optional("SttlmAcct", ACCOUNT),
     optional("ClrSys", Content::Choice(&[one("Cd", value(Value::External(3))), one("Prtry", ID)])),
-    unsupported("InstgRmbrsmntAgt"),
-    unsupported("InstgRmbrsmntAgtAcct"),
-    unsupported("InstdRmbrsmntAgt"),
-    unsupported("InstdRmbrsmntAgtAcct"),
-    unsupported("ThrdRmbrsmntAgt"),
-    unsupported("ThrdRmbrsmntAgtAcct"),
+    ignored("InstgRmbrsmntAgt"),
+    ignored("InstgRmbrsmntAgtAcct"),
+    ignored("InstdRmbrsmntAgt"),
+    ignored("InstdRmbrsmntAgtAcct"),
+    ignored("ThrdRmbrsmntAgt"),
+    ignored("ThrdRmbrsmntAgtAcct"),
 ]);
 
-/// `CreditTransferTransaction39`. Accounts are mandatory here because cash payouts are unsupported.
+/// `CreditTransferTransaction39`.
 const TRANSFER: Content = Content::Sequence(&[
     one("PmtId", PAYMENT_ID),
     optional("PmtTpInf", INTERBANK_PAYMENT_TYPE),
     one("IntrBkSttlmAmt", AMOUNT),
     optional("IntrBkSttlmDt", DATE),
     optional("SttlmPrty", value(Value::Code(&["URGT", "HIGH", "NORM"]))),
-    unsupported("SttlmTmIndctn"),
-    unsupported("SttlmTmReq"),
+    ignored("SttlmTmIndctn"),
+    ignored("SttlmTmReq"),
     optional("AccptncDtTm", DATE_TIME),
-    unsupported("PoolgAdjstmntDt"),
+    ignored("PoolgAdjstmntDt"),
     optional("InstdAmt", AMOUNT),
-    unsupported("XchgRate"),
+    ignored("XchgRate"),
     one("ChrgBr", BEARER),
     zero_or_more(
         "ChrgsInf",
         Content::Sequence(&[one("Amt", Content::Amount { zero: true }), one("Agt", AGENT)]),
     ),
-    unsupported("PrvsInstgAgt1"),
-    unsupported("PrvsInstgAgt1Acct"),
-    unsupported("PrvsInstgAgt2"),
-    unsupported("PrvsInstgAgt2Acct"),
-    unsupported("PrvsInstgAgt3"),
-    unsupported("PrvsInstgAgt3Acct"),
+    ignored("PrvsInstgAgt1"),
+    ignored("PrvsInstgAgt1Acct"),
+    ignored("PrvsInstgAgt2"),
+    ignored("PrvsInstgAgt2Acct"),
+    ignored("PrvsInstgAgt3"),
+    ignored("PrvsInstgAgt3Acct"),
     optional("InstgAgt", AGENT),
     optional("InstdAgt", AGENT),
     optional("IntrmyAgt1", AGENT),
-    unsupported("IntrmyAgt1Acct"),
-    unsupported("IntrmyAgt2"),
-    unsupported("IntrmyAgt2Acct"),
-    unsupported("IntrmyAgt3"),
-    unsupported("IntrmyAgt3Acct"),
+    ignored("IntrmyAgt1Acct"),
+    ignored("IntrmyAgt2"),
+    ignored("IntrmyAgt2Acct"),
+    ignored("IntrmyAgt3"),
+    ignored("IntrmyAgt3Acct"),
     optional("UltmtDbtr", PARTY),
     optional("InitgPty", PARTY),
     one("Dbtr", PARTY),
-    one("DbtrAcct", ACCOUNT),
+    optional("DbtrAcct", ACCOUNT),
     one("DbtrAgt", AGENT),
-    unsupported("DbtrAgtAcct"),
+    ignored("DbtrAgtAcct"),
     one("CdtrAgt", AGENT),
-    unsupported("CdtrAgtAcct"),
+    ignored("CdtrAgtAcct"),
     one("Cdtr", PARTY),
-    one("CdtrAcct", ACCOUNT),
+    optional("CdtrAcct", ACCOUNT),
     optional("UltmtCdtr", PARTY),
-    unsupported("InstrForCdtrAgt"),
-    unsupported("InstrForNxtAgt"),
+    ignored("InstrForCdtrAgt"),
+    ignored("InstrForNxtAgt"),
     optional("Purp", CODED),
-    unsupported("RgltryRptg"),
-    unsupported("Tax"),
-    unsupported("RltdRmtInf"),
+    ignored("RgltryRptg"),
+    ignored("Tax"),
+    ignored("RltdRmtInf"),
     optional("RmtInf", REMITTANCE),
-    unsupported("SplmtryData"),
+    ignored("SplmtryData"),
 ]);
 
 /// `PaymentIdentification7`.

@@ -2,7 +2,7 @@
 
 use super::rules::validate;
 use super::{Charge, NAMESPACE, Priority, SCHEMA, Transfer, Transfers};
-use crate::messages::common::{Agent, ElementBuilder, Party, PaymentType, write_document, write_remittance};
+use crate::messages::common::{Agent, ElementBuilder, Party, PaymentType, write_document};
 use crate::messages::error::MessageErrors;
 use crate::messages::totals::sum;
 use crate::messages::value::ExactDecimal;
@@ -68,6 +68,6 @@ fn write_transfer(transfer: &Transfer) -> Element {
         .push(transfer.creditor_account.write("CdtrAcct"))
         .optional(party("UltmtCdtr", transfer.ultimate_creditor.as_ref()))
         .optional(transfer.purpose.as_ref().map(|purpose| purpose.write("Purp")))
-        .optional(write_remittance(&transfer.remittance))
+        .optional(transfer.remittance.write())
         .build()
 }

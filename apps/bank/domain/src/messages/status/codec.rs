@@ -90,7 +90,7 @@ pub fn read_pacs002(bytes: &[u8]) -> Result<Report, MessageErrors> {
 }
 
 fn read(bytes: &[u8], namespace: &str, schema: &ElementDecl, body: &str) -> Result<Report, MessageErrors> {
-    let document = parse_document(bytes, namespace)?;
+    let document = parse_document(bytes, &[namespace], schema)?;
     check(&document.root, schema).into_result()?;
     Ok(report(required(&document.root, body)?)?)
 }

@@ -189,11 +189,12 @@ impl OriginalMessage {
     pub fn peek(bytes: &[u8], name: &str) -> Self {
         let document = crate::messages::xml::parse(bytes).ok();
         let header = document.as_ref().and_then(|document| document.root.children.first()?.child("GrpHdr"));
+        let version = document.as_ref().and_then(|document| document.namespace.rsplit(':').next());
         let valid = |element: &&str, kind: Value| kind.check(element).is_ok();
         let at = |name: &str| header.and_then(|header| header.text_at(&[name]));
         Self {
             message_id: at("MsgId").filter(|id| valid(id, Value::Text(35))).unwrap_or(UNKNOWN).to_owned(),
-            name: name.to_owned(),
+            name: version.filter(|it| it.get(..8) == name.get(..8) && valid(it, Value::Text(35))).unwrap_or(name).to_owned(),
             created: at("CreDtTm").and_then(|text| text.parse().ok()),
             transfers: at("NbOfTxs").filter(|n| valid(n, Value::Count)).and_then(|n| n.parse().ok()),
         }
@@ -301,7 +302,7 @@ impl Report {
             created: header.created,
             original: OriginalMessage {
                 message_id: message.message_id.clone(),
-                name: pain001::NAME.into(),
+                name: message.name.into(),
                 created: Some(message.created),
                 transfers: Some(transfers as u64),
             },

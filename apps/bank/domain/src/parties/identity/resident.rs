@@ -1,4 +1,7 @@
 //! Resident identity numbers (GB 11643-1999): region, date of birth, sequence and check character.
+//!
+//! A foreign permanent resident's number (National Immigration Administration, 2023) has 9, the province and the nationality in
+//! place of the region.
 
 use std::fmt;
 
@@ -42,7 +45,7 @@ pub enum ResidentIdError {
     #[error("expected 17 digits followed by a digit or X")]
     Format,
     /// No such province.
-    #[error("the first two digits are not a GB/T 2260 province code")]
+    #[error("it does not begin with a GB/T 2260 province code, or with 9 and such a code")]
     Region,
     /// Invalid or implausible date of birth.
     #[error("digits 7 to 14 are not a valid date of birth")]
@@ -68,7 +71,8 @@ impl ResidentId {
         let text = text.to_ascii_uppercase();
         let number =
             |from: usize, to: usize| text[from..to].parse::<i16>().map_err(|_| ResidentIdError::Format);
-        let province = u8::try_from(number(0, 2)?).map_err(|_| ResidentIdError::Region)?;
+        let start = usize::from(text.starts_with('9'));
+        let province = u8::try_from(number(start, start + 2)?).map_err(|_| ResidentIdError::Region)?;
         if !PROVINCES.contains(&province) {
             return Err(ResidentIdError::Region);
         }
@@ -132,6 +136,13 @@ mod tests {
         let man = ResidentId::parse("440524188001010014", date(1999, 7, 1)).unwrap();
         assert_eq!((man.born(), man.sex()), (date(1880, 1, 1), Sex::Male));
         assert_eq!(ResidentId::parse("11010519491231002x", TODAY), Ok(woman));
+    }
+
+    #[test]
+    fn checks_foreign_permanent_residents() {
+        assert_eq!(ResidentId::parse("951840199003074514", TODAY).unwrap().born(), date(1990, 3, 7));
+        assert_eq!(ResidentId::parse("951804199003074514", TODAY), Err(ResidentIdError::Check));
+        assert_eq!(ResidentId::parse("999840199003074519", TODAY), Err(ResidentIdError::Region));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use dujiang_bank_domain::messages::camt053::{
     self, Balance, Details, Entry, Statement, Statements, TransactionCode,
 };
-use dujiang_bank_domain::messages::common::{
+use dujiang_bank_domain::messages::common::{Remittance, 
     Account, AccountId, Address, AddressLine, Agent, Branch, ChargeBearer, ClearingMember, CodeChoice,
     OtherId, Party, PartyId, PaymentType,
 };
@@ -141,8 +141,9 @@ fn bearer() -> impl Strategy<Value = ChargeBearer> {
     select(ChargeBearer::ALL.to_vec())
 }
 
-fn remittance() -> BoxedStrategy<Vec<String>> {
-    proptest::collection::vec(text(140), 0..3).boxed()
+fn remittance() -> BoxedStrategy<Remittance> {
+    let texts = |length| proptest::collection::vec(text(length), 0..3);
+    (texts(140), texts(35)).prop_map(|(lines, references)| Remittance { lines, references }).boxed()
 }
 
 /// The caller assigns unique identifiers.
@@ -195,7 +196,7 @@ fn initiation() -> BoxedStrategy<pain001::Initiation> {
     let instructions = proptest::collection::vec(instruction(), 1..3);
     (text(35), moment(), party(), instructions)
         .prop_map(|(message_id, created, initiating_party, instructions)| {
-            let mut message = pain001::Initiation {
+            let mut message = pain001::Initiation { name: pain001::NAME,
                 message_id,
                 created,
                 initiating_party,
@@ -405,7 +406,7 @@ proptest! {
 #[test]
 fn writer_enforces_schema() {
     let created = IsoDateTime::china(date(2026, 11, 23).at(0, 0, 0, 0));
-    let message = pain001::Initiation {
+    let message = pain001::Initiation { name: pain001::NAME,
         message_id: "x".repeat(36),
         created,
         initiating_party: Party::named("a"),
@@ -433,7 +434,7 @@ fn writer_enforces_cross_element_rules() {
         creditor_account: Account::proprietary("6200010000000025"),
         ultimate_creditor: None,
         purpose: None,
-        remittance: Vec::new(),
+        remittance: Remittance::default(),
     };
     let batch = pain001::Instruction {
         id: "A".into(),
@@ -450,7 +451,7 @@ fn writer_enforces_cross_element_rules() {
     };
     let write = |batch: pain001::Instruction| {
         let created = IsoDateTime::china(date(2026, 11, 23).at(0, 0, 0, 0));
-        let message = pain001::Initiation {
+        let message = pain001::Initiation { name: pain001::NAME,
             message_id: "1".into(),
             created,
             initiating_party: Party::named("a"),

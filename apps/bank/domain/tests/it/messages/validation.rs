@@ -88,7 +88,7 @@ fn parses_valid_messages() {
     assert_eq!((batch.debtor.name.as_deref(), batch.transfers.len()), (Some("青神县竹编专业合作社"), 2));
     assert_eq!(batch.transfers[0].amount.to_string(), "4200.50 CNY");
     assert_eq!(batch.transfers[0].creditor.name.as_deref(), Some("王小丫"));
-    assert_eq!(batch.transfers[0].remittance, ["十一月工资 & 补贴"]);
+    assert_eq!(batch.transfers[0].remittance.lines, ["十一月工资 & 补贴"]);
     assert_eq!(batch.transfers[1].creditor.name.as_deref(), Some("𠮷田 and O'Neil"));
     let message = cleared("T1", "T1").unwrap();
     assert_eq!((message.transfers.len(), message.rejected.len()), (2, 0));
@@ -107,7 +107,6 @@ fn rejects_unsafe_xml() {
         ("<Document", laughs, MessageErrorCode::XmlForbidden),
         ("<Document", external, MessageErrorCode::XmlForbidden),
         ("<Document", "<!doctype d><Document", MessageErrorCode::XmlForbidden),
-        ("<Document", "<?xml-stylesheet href=\"x\"?><Document", MessageErrorCode::XmlForbidden),
         ("W-1", "&x;", MessageErrorCode::XmlForbidden),
         ("W-1", "&#0;", MessageErrorCode::XmlMalformed),
         ("W-1", "&#xFFFE;", MessageErrorCode::XmlMalformed),
@@ -116,14 +115,14 @@ fn rejects_unsafe_xml() {
         ("W-1", &deep, MessageErrorCode::XmlTooLarge),
         ("<MsgId>", &attributes, MessageErrorCode::XmlTooLarge),
         ("<GrpHdr>", "<?xml version=\"1.0\"?><GrpHdr>", MessageErrorCode::XmlMalformed),
-        ("UTF-8", "GB18030", MessageErrorCode::XmlEncoding),
+        ("UTF-8", "EBCDIC-GB", MessageErrorCode::XmlEncoding),
         ("version=\"1.0\"", "version=\"1.1\"", MessageErrorCode::XmlMalformed),
         ("</Document>", "", MessageErrorCode::XmlMalformed),
         ("</Document>", "</Document><Document/>", MessageErrorCode::XmlMalformed),
         ("</Document>", "</Document>text", MessageErrorCode::XmlMalformed),
         ("</GrpHdr>", "</PmtInf>", MessageErrorCode::XmlMalformed),
         ("Ccy=\"CNY\"", "Ccy=\"CNY\" Ccy=\"USD\"", MessageErrorCode::XmlMalformed),
-        ("pain.001.001.09", "pain.001.001.03", MessageErrorCode::MessageUnexpected),
+        ("pain.001.001.09", "pain.008.001.08", MessageErrorCode::MessageUnexpected),
         ("<MsgId>", "<MsgId xmlns=\"urn:other\">", MessageErrorCode::MessageUnexpected),
         ("xmlns=", "xmlns:x=", MessageErrorCode::MessageUnexpected),
     ];
@@ -172,6 +171,47 @@ fn accepts_equivalent_xml_syntax() {
 }
 
 #[test]
+fn reads_any_envelope_encoding_and_lexical_form() {
+    let expected = wages("W-1", "W-1");
+    for (from, to) in [
+        ("<Document", "<?xml-stylesheet href=\"x\"?><Document"),
+        (">4000<", "> 4000.00000\n<"),
+        ("<Dt>2026-11-24", "<Dt> 2026-11-24+08:00"),
+        ("08:15:00+", "08:15:00.000000000000+"),
+        ("</Nm></InitgPty>", "</Nm><CtctDtls><Nm>出纳</Nm></CtctDtls></InitgPty>"),
+        ("<RmtInf>", "<RgltryRptg><Dtls><Cd>1</Cd></Dtls></RgltryRptg><Tax/><RmtInf><Ustrd> </Ustrd>"),
+        ("</PmtInf>", "</PmtInf><SplmtryData><Envlp><x:A xmlns:x=\"urn:x\" b=\"c\"><Document/></x:A></Envlp></SplmtryData>"),
+    ] {
+        assert_eq!(wages(from, to), expected, "{to}");
+    }
+    let (_, document) = WAGES.split_once('\n').unwrap();
+    let header = r#"<h:AppHdr xmlns:h="urn:iso:std:iso:20022:tech:xsd:head.001.001.02"><h:BizMsgIdr>1</h:BizMsgIdr></h:AppHdr>"#;
+    let enveloped = |count| format!("<Envelope>{header}<Body>{}</Body></Envelope>", document.repeat(count));
+    let chinese = WAGES.replace("UTF-8", "GB18030");
+    let utf16 = format!("\u{feff}{WAGES}").encode_utf16().flat_map(u16::to_le_bytes).collect();
+    for bytes in [enveloped(1).into_bytes(), encoding_rs::GB18030.encode(&chinese).0.into_owned(), utf16] {
+        assert_eq!(pain001::read(&bytes, terms()), expected);
+    }
+    for count in [0, 2] {
+        assert!(pain001::read(enveloped(count).as_bytes(), terms()).is_err(), "{count} documents");
+    }
+    let old = WAGES.replace(".001.09", ".001.03").replace("BICFI", "BIC").replace("<Dt>", "").replace("</Dt>", "");
+    let expected = pain001::Initiation { name: "pain.001.001.03", ..expected.unwrap() };
+    assert_eq!(pain001::read(old.as_bytes(), terms()), Ok(expected));
+    let converted = cleared("<ChrgBr>SLEV", "<InstdAmt Ccy=\"USD\">14</InstdAmt><XchgRate>7.1</XchgRate><ChrgBr>SLEV");
+    assert!(converted.unwrap().rejected.is_empty());
+}
+
+#[test]
+fn keeps_structured_remittance() {
+    let structured = "</Ustrd><Strd><RfrdDocInf><Nb>F-7</Nb></RfrdDocInf><RfrdDocAmt><RmtdAmt Ccy=\"CNY\">1.50</RmtdAmt></RfrdDocAmt>\
+        <CdtrRefInf><Ref>INV-1</Ref></CdtrRefInf></Strd>";
+    let remittance = wages("</Ustrd>", structured).unwrap().instructions.remove(0).transfers.remove(0).remittance;
+    assert_eq!(remittance.lines, ["十一月工资 & 补贴", "F-7 1.50 CNY"]);
+    assert_eq!(remittance.references, ["INV-1"]);
+}
+
+#[test]
 fn header_error_rejects_message() {
     let cases = [
         (
@@ -198,7 +238,6 @@ fn header_error_rejects_message() {
         ("08:15:00+08:00", "25:15:00+08:00", MessageErrorCode::ValueDate, "GrpHdr/CreDtTm"),
         ("<GrpHdr>", "<GrpHdr>text", MessageErrorCode::ElementContent, "/GrpHdr"),
         ("<InitgPty><Nm>", "<InitgPty><Nm><b/>", MessageErrorCode::ElementContent, "InitgPty/Nm"),
-        ("<InitgPty>", "<InitgPty><CtctDtls/>", MessageErrorCode::ElementUnsupported, "InitgPty/CtctDtls"),
     ];
     for (from, to, code, path) in cases {
         assert_error(&wages(from, to).expect_err(to), code, path);
@@ -208,7 +247,7 @@ fn header_error_rejects_message() {
 #[test]
 fn instruction_error_rejects_batch() {
     let cases = [
-        ("<PmtMtd>TRF", "<PmtMtd>CHK", MessageErrorCode::ValueCode, "PmtInf[1]/PmtMtd"),
+        ("<PmtMtd>TRF", "<PmtMtd>CHK", MessageErrorCode::ElementUnsupported, "PmtInf[1]/PmtMtd"),
         ("<CtrlSum>8200.5<", "<CtrlSum>8200<", MessageErrorCode::SumMismatch, "PmtInf[1]/CtrlSum"),
         ("<Dt>2026-11-24", "<Dt>2026-11-22", MessageErrorCode::DatePast, "PmtInf[1]/ReqdExctnDt"),
         ("<Dt>2026-11-24", "<Dt>2028-11-24", MessageErrorCode::DateTooFar, "PmtInf[1]/ReqdExctnDt"),
@@ -233,7 +272,7 @@ fn instruction_error_rejects_batch() {
 #[test]
 fn transfer_error_rejects_only_transfer() {
     let cases = [
-        ("4200.50<", "4200.500<", MessageErrorCode::AmountDecimals, "Amt/InstdAmt"),
+        ("\"CNY\">4200.50<", "\"JPY\">4200.50<", MessageErrorCode::AmountDecimals, "Amt/InstdAmt"),
         ("GB29", "GB30", MessageErrorCode::AccountCheckDigits, "CdtrAcct/Id/IBAN"),
         ("PCBCCNBJSCX", "PCBCCNBJS", MessageErrorCode::AgentIdentifier, "FinInstnId/BICFI"),
         ("<BICFI>PCBCCNBJSCX</BICFI>", "", MessageErrorCode::AgentIdentifier, "CdtrAgt/FinInstnId"),
@@ -250,8 +289,8 @@ fn transfer_error_rejects_only_transfer() {
             MessageErrorCode::ElementMissing,
             "CdtTrfTxInf[2]/PmtId/EndToEndId",
         ),
-        ("<Nm>王小丫</Nm>", "", MessageErrorCode::ElementMissing, "CdtTrfTxInf[1]/Cdtr/Nm"),
-        ("<Ustrd>", "<Strd/><Ustrd>", MessageErrorCode::ElementUnsupported, "RmtInf/Strd"),
+        ("<Nm>王小丫</Nm>", "", MessageErrorCode::ElementRequired, "CdtTrfTxInf[1]/Cdtr/Nm"),
+        ("<CdtrAgt>", "<ChqInstr/><CdtrAgt>", MessageErrorCode::ElementUnsupported, "ChqInstr"),
         (
             "<Amt><InstdAmt Ccy=\"CNY\">4000",
             "<ChrgBr>DEBT</ChrgBr><Amt><InstdAmt Ccy=\"CNY\">4000",
@@ -269,12 +308,6 @@ fn transfer_error_rejects_only_transfer() {
             "<Amt><InstdAmt Ccy=\"cny\">4000",
             MessageErrorCode::CurrencyUnknown,
             "Amt/InstdAmt",
-        ),
-        (
-            "<Amt><InstdAmt Ccy=\"CNY\">4000",
-            "<PmtTpInf><InstrPrty>HIGH</InstrPrty></PmtTpInf><Amt><InstdAmt Ccy=\"CNY\">4000",
-            MessageErrorCode::RuleBroken,
-            "CdtTrfTxInf[2]/PmtTpInf",
         ),
         (
             "<InstrId>2",
@@ -322,7 +355,7 @@ fn validates_pacs008_rules() {
             MessageErrorCode::RuleBroken,
             "SttlmInf/ClrSys",
         ),
-        ("CLRG</SttlmMtd>", "COVE</SttlmMtd>", MessageErrorCode::ValueCode, "SttlmInf/SttlmMtd"),
+        ("CLRG</SttlmMtd>", "COVE</SttlmMtd>", MessageErrorCode::ElementUnsupported, "SttlmInf/SttlmMtd"),
         ("2026-11-23<", "2028-11-23<", MessageErrorCode::DateTooFar, "GrpHdr/IntrBkSttlmDt"),
     ];
     for (from, to, code, path) in whole {
@@ -331,18 +364,7 @@ fn validates_pacs008_rules() {
     let alone = [
         ("T2", "T1", MessageErrorCode::IdentifierDuplicate, "CdtTrfTxInf[2]/PmtId/TxId"),
         ("<ChrgBr>SLEV</ChrgBr>", "", MessageErrorCode::ElementMissing, "CdtTrfTxInf[1]/ChrgBr"),
-        (
-            "<ChrgBr>SLEV",
-            "<InstdAmt Ccy=\"USD\">14.00</InstdAmt><ChrgBr>SLEV",
-            MessageErrorCode::CurrencyMixed,
-            "InstdAmt",
-        ),
-        (
-            "<ChrgBr>SLEV",
-            "<XchgRate>7.1</XchgRate><ChrgBr>SLEV",
-            MessageErrorCode::ElementUnsupported,
-            "XchgRate",
-        ),
+        ("<Cdtr><Nm>韩梅梅</Nm></Cdtr>", "<Cdtr/>", MessageErrorCode::ElementRequired, "Cdtr/Nm"),
         ("<ChrgBr>SLEV", "<ChrgBr>ALL", MessageErrorCode::ValueCode, "ChrgBr"),
     ];
     for (from, to, code, path) in alone {

@@ -113,7 +113,8 @@ fn overdraft_uses_daily_rate() {
     // 3.4167.
     let movements = [(date(2024, 3, 21), -1_000_050), (date(2024, 3, 31), 2_000_100)];
     let replayed = run(&terms, &posted, &movements, date(2024, 6, 21)).unwrap();
-    assert_eq!((nets(&replayed), replayed.settled[0].tax.minor), (vec![-4659], 0));
+    assert_eq!((nets(&replayed), replayed.settled[0].tax.minor), (vec![342 - 5000], 0));
+    assert_eq!((replayed.settled[0].interest.minor, replayed.settled[0].overdraft.minor), (342, 5000));
     let free = run(&personal(), &posted, &movements, date(2024, 6, 21)).unwrap();
     assert_eq!(nets(&free), [342]);
 }

@@ -6,13 +6,14 @@ use dujiang_bank_domain::parties::party::{KycDocument, Name, PartyKind};
 use dujiang_bank_domain::parties::party_state::{PartyState, PartyTransition};
 use dujiang_bank_domain::parties::relation::{Relation, RelationKind, validate_relation};
 use dujiang_bank_domain::parties::{Party, PartyId};
-use dujiang_sdk::{Code, Failure, StoredResponse, Transaction, TransactionBody};
+use dujiang_sdk::{Failure, StoredResponse, Transaction, TransactionBody, UnitContext};
 use http::StatusCode;
 use jiff::civil::Date;
 use serde::{Deserialize, Serialize};
 use tokio_postgres::Row;
 use utoipa::ToSchema;
 
+use super::claims::IdentityClaim;
 use super::identity::{DocumentBody, PersonBody, identity_key, invalid};
 use super::record::{
     KycRecord, PartyView, kyc_rejection, malformed, parse_relation_kind, relation_kind_name,
@@ -21,10 +22,7 @@ use crate::common::input::plausible_date;
 use crate::common::rows::enum_to_text;
 
 const OWNER: &str = "SELECT customer FROM identities WHERE identity = $1";
-/// Returns the existing owner on conflict.
-const CLAIM: &str = "
-    INSERT INTO identities (identity, customer) VALUES ($1, $2)
-    ON CONFLICT (identity) DO UPDATE SET customer = identities.customer RETURNING customer";
+const INSERT_IDENTITY: &str = "INSERT INTO identities (identity, customer) VALUES ($1, $2) ON CONFLICT DO NOTHING";
 const INSERT_DOCUMENT: &str = "
     INSERT INTO identity_documents (customer, document, details, valid_from, valid_until)
     SELECT $1::text, count(*) + 1, $2::jsonb, $3::date, $4::date FROM identity_documents WHERE customer = $1";
@@ -51,6 +49,7 @@ const CLEAR_EXPIRY: &str = "DELETE FROM kyc_expirations WHERE customer = $1 RETU
 pub(crate) struct AddIdentityDocument<'a> {
     pub(crate) customer: &'a str,
     pub(crate) request: &'a DocumentRequest,
+    pub(crate) context: &'a UnitContext,
 }
 
 impl TransactionBody for AddIdentityDocument<'_> {
@@ -87,7 +86,6 @@ impl TransactionBody for AddIdentityDocument<'_> {
         }
         let id = PartyId::new(self.customer).map_err(rejected)?;
         Party::new(id, checked, kind.clone(), held).map_err(rejected)?;
-        self.claim(tx, &identity).await?;
         let (birth_date, incapable) = match kind {
             PartyKind::Person { born: birth_date, incapable } => (Some(birth_date), incapable),
             PartyKind::Company => (None, false),
@@ -102,19 +100,9 @@ impl TransactionBody for AddIdentityDocument<'_> {
         if valid_until.is_none_or(|until| until >= today) {
             clear_expiry(tx, self.customer).await?;
         }
+        IdentityClaim::new(&identity, self.customer).make(tx, self.context).await?;
+        tx.query(INSERT_IDENTITY, &[&identity, &self.customer]).await?;
         party_response(tx, self.customer, today).await
-    }
-}
-
-impl AddIdentityDocument<'_> {
-    /// Assigns the document to the customer; fails if another customer has it.
-    async fn claim(&self, tx: &Transaction, identity: &str) -> Result<(), Failure> {
-        let owner = tx.query_one(CLAIM, &[&identity, &self.customer]).await?;
-        if owner.try_get::<_, &str>("customer")? == self.customer {
-            return Ok(());
-        }
-        // Do not disclose the other customer's number.
-        Err(Failure::rejected(Code::AlreadyExists, "the document belongs to another customer"))
     }
 }
 

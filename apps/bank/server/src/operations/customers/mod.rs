@@ -1,5 +1,6 @@
 //! Customer registration and KYC.
 
+pub(crate) mod claims;
 pub(crate) mod identity;
 pub(crate) mod kyc;
 pub(crate) mod record;

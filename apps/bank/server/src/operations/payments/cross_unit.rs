@@ -11,6 +11,7 @@ use super::returns;
 use crate::common::errors::internal_error;
 use crate::common::input;
 use crate::engine::instruction::{CREDIT_MESSAGE, CreditMessage};
+use crate::ledger::details::PaymentDetails;
 use crate::ledger::internal_accounts::{BANK, IN_TRANSIT, LEGACY_SETTLEMENT};
 use crate::ledger::locking::LockedAccounts;
 use crate::ledger::posting::{PostingKind, PostingState};
@@ -47,6 +48,7 @@ fn arrival(
     credit: &CreditMessage,
 ) -> Result<NewPosting, Problem> {
     let (account, amount) = (accounts.get(to)?, credit.amount);
+    account.require_holder(credit.details.creditor.as_deref())?;
     account.require_currency(amount.currency)?;
     let legs = vec![
         Leg::internal(IN_TRANSIT, Money::new(-amount.minor, amount.currency)),
@@ -54,7 +56,8 @@ fn arrival(
     ];
     let draft =
         NewPosting::new(Uuid::now_v7(), PostingKind::TransferIn, &to.to_string(), amount, &credit.text);
-    Ok(NewPosting { peer: Some(id), legs, ..draft })
+    let details = PaymentDetails { debtor_account: Some(credit.from.clone()), creditor: None, ..credit.details.clone() };
+    Ok(NewPosting { peer: Some(id), details: Some(Box::new(details)), legs, ..draft })
 }
 
 /// The account that a message credits, unless it is of another kind or names a legacy number.

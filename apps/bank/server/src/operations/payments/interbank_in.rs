@@ -2,7 +2,7 @@
 //! `pacs.002`.
 
 use dujiang_bank_domain::messages::common::Agent;
-use dujiang_bank_domain::messages::pacs008::{self, Transfer};
+use dujiang_bank_domain::messages::pacs008::{self, Transfer, Transfers};
 use dujiang_bank_domain::messages::status::{OriginalMessage, Outcome as PaymentStatus, Report};
 use dujiang_bank_domain::messages::{DateWindow, MessageErrors};
 use dujiang_bank_domain::{AccountNumber, BankCode, Money};
@@ -12,18 +12,16 @@ use dujiang_sdk::{
 use uuid::Uuid;
 
 use super::status::payment_status;
-use crate::clearing::iso20022::{deterministic_id, message_header, narrative};
+use crate::clearing::iso20022::{BankIdentity, deterministic_id, domestic_number, message_header, narrative};
 use crate::common::clock::now_in_china;
 use crate::common::input;
 use crate::engine::instruction::{InstructionResult, Receipt};
+use crate::ledger::details::PaymentDetails;
 use crate::ledger::internal_accounts::NOSTRO;
 use crate::ledger::locking::LockedAccounts;
 use crate::ledger::posting::{PostingKind, PostingState};
 use crate::ledger::usage::read_conditions;
 use crate::ledger::writer::{Leg, NewPosting};
-
-/// Maximum length of a narrative.
-const TEXT_CHARS_MAX: usize = 140;
 
 /// Deduplicates by posting, because idempotency records expire.
 const CREDITED: &str = "SELECT posting FROM postings WHERE peer_posting = $1";
@@ -31,11 +29,21 @@ const PAYER: &str = "
     INSERT INTO payments_in (posting, bank, transaction_id, debtor_account, debtor, end_to_end_id)
     VALUES ($1, $2, $3, $4, $5, $6)";
 
-/// Processes a `pacs.008` and returns the status report. After an error, retry; completed credits remain.
-pub(crate) async fn credit_all(unit: &UnitContext, message: &[u8]) -> Result<Vec<u8>, Failure> {
+/// Parses a `pacs.008`.
+pub(crate) fn read(message: &[u8]) -> Result<Transfers, MessageErrors> {
+    pacs008::read(message, DateWindow::on(now_in_china().date()))
+}
+
+/// Processes a message that [`read`] has parsed, and returns the status report. After an error, retry; completed credits remain.
+pub(crate) async fn credit_all(
+    unit: &UnitContext,
+    bank: &BankIdentity,
+    message: &[u8],
+    parsed: Result<Transfers, MessageErrors>,
+) -> Result<Vec<u8>, Failure> {
     let unwritable =
         |faults: MessageErrors| Failure::internal(format!("cannot write the status report: {faults}"));
-    let payments = match pacs008::read(message, DateWindow::on(now_in_china().date())) {
+    let payments = match parsed {
         Ok(payments) => payments,
         Err(faults) => {
             let original = OriginalMessage::peek(message, pacs008::NAME);
@@ -46,7 +54,7 @@ pub(crate) async fn credit_all(unit: &UnitContext, message: &[u8]) -> Result<Vec
     };
     let mut statuses = Vec::with_capacity(payments.transfers.len());
     for transfer in &payments.transfers {
-        statuses.push(credit(unit, transfer).await?);
+        statuses.push(credit(unit, bank, transfer).await?);
     }
     let mut statuses = statuses.into_iter();
     let missing = || payment_status(Err(Failure::internal("a payment has no outcome").into_problem()));
@@ -54,8 +62,8 @@ pub(crate) async fn credit_all(unit: &UnitContext, message: &[u8]) -> Result<Vec
     report.write_pacs002().map_err(unwritable)
 }
 
-async fn credit(unit: &UnitContext, transfer: &Transfer) -> Result<PaymentStatus, Failure> {
-    let credit = match Credit::of(unit, transfer) {
+async fn credit(unit: &UnitContext, bank: &BankIdentity, transfer: &Transfer) -> Result<PaymentStatus, Failure> {
+    let credit = match Credit::of(unit, bank, transfer) {
         Ok(credit) => credit,
         Err(problem) => return Ok(payment_status(Err(problem))),
     };
@@ -89,15 +97,15 @@ struct Credit<'a> {
 }
 
 impl<'a> Credit<'a> {
-    fn of(unit: &UnitContext, transfer: &'a Transfer) -> Result<Self, Problem> {
+    fn of(unit: &UnitContext, bank: &BankIdentity, transfer: &'a Transfer) -> Result<Self, Problem> {
         let detail = "a payment needs a TxId or UETR for deduplication";
         let payment = id(transfer).ok_or_else(|| Problem::new(Code::RequestInvalid, detail))?;
-        let to = input::account(transfer.creditor_account.id.number())?;
+        if bank.is(&transfer.creditor_agent) != Some(true) {
+            return Err(Problem::new(BankCode::CreditorBankInvalid, "CdtrAgt does not name this bank"));
+        }
+        let to = input::account(domestic_number(&transfer.creditor_account))?;
         if !unit.unit().owns(to.slot()) {
-            return Err(Problem::new(
-                BankCode::AccountNotFound,
-                format!("account {to} was not found in this unit"),
-            ));
+            return Err(Problem::new(Code::UnitMoved, format!("send the message to /v1/accounts/{to}/pacs.008 as well")));
         }
         Ok(Self { payment, to, transfer })
     }
@@ -130,13 +138,15 @@ impl TransactionBody for Credit<'_> {
         let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[self.to], 2).await?;
         read_conditions(tx, &mut accounts, &mut writer, 0).await?;
         let account = accounts.get(self.to).map_err(Failure::Rejected)?;
+        account.require_holder(self.transfer.creditor.name.as_deref()).map_err(Failure::Rejected)?;
         account.require_currency(amount.currency).map_err(Failure::Rejected)?;
         let leg = account.credit(amount.minor).map_err(Failure::Rejected)?;
-        let text: String = narrative(&self.transfer.remittance).chars().take(TEXT_CHARS_MAX).collect();
+        let text = narrative(&self.transfer.remittance);
+        let details = Some(Box::new(PaymentDetails { remittance: self.transfer.remittance.clone(), ..PaymentDetails::default() }));
         let draft = NewPosting::new(Uuid::now_v7(), kind, &self.to.to_string(), amount, &text);
         let receipt = Receipt { posting: draft.posting, kind, state };
         let legs = vec![Leg::internal(NOSTRO, Money::new(-amount.minor, amount.currency)), leg];
-        writer.post(tx, vec![NewPosting { peer: Some(self.payment), legs, ..draft }]).await?;
+        writer.post(tx, vec![NewPosting { peer: Some(self.payment), details, legs, ..draft }]).await?;
         let Transfer { debtor_agent, debtor_account, debtor, end_to_end_id, .. } = self.transfer;
         let (bank, debtor) = (bank_id(debtor_agent), debtor.name.as_deref().unwrap_or_default());
         let number = debtor_account.id.number();

@@ -13,13 +13,14 @@ use super::returns;
 use crate::clearing::iso20022::{message_header, party};
 use crate::common::clock::now_in_china;
 use crate::common::rows::currency_of;
+use crate::ledger::details::PaymentDetails;
 use crate::ledger::internal_accounts::{CLEARING, NOSTRO};
 use crate::ledger::locking::LockedAccounts;
 use crate::ledger::posting::{PostingKind, PostingState};
 use crate::ledger::writer::{Leg, NewPosting};
 
 /// Maximum payments per message.
-const MESSAGE_PAYMENTS_MAX: i64 = 200;
+pub(crate) const MESSAGE_PAYMENTS_MAX: usize = 200;
 /// ISO 20022 code of the Chinese clearing system (CNAPS).
 const SYSTEM: &str = "CNP";
 
@@ -42,15 +43,23 @@ const CLAIM: &str = concat!(
     " ORDER BY next_attempt LIMIT $1)
         RETURNING posting, bank, creditor_account, creditor, end_to_end_id
     )
-    SELECT due.*, account, customers.name, amount_minor, postings.currency, text
+    SELECT due.*, account, customers.name, amount_minor, postings.currency, text, details
     FROM due JOIN postings USING (posting) JOIN accounts USING (account) JOIN customers USING (customer)
     ORDER BY posting"
 );
-const OUTGOING: &str = "
-    SELECT state, account, amount_minor, currency, text FROM postings
-    WHERE posting = $1 AND kind = 'payment_out' FOR NO KEY UPDATE";
-const END: &str = "UPDATE postings SET state = $2, reason = $3 WHERE posting = $1";
-const STOP_RETRIES: &str = "UPDATE payments_out SET next_attempt = NULL WHERE posting = $1";
+/// Gives the payments that are in transit their final state.
+const END: &str = "
+    WITH ended AS (
+        UPDATE postings SET state = $2, reason = $3
+        WHERE posting = ANY(ARRAY(SELECT unnest($1::uuid[]))) AND kind = 'payment_out' AND state = 'in_transit'
+        RETURNING posting, account, amount_minor, currency, text
+    ), stopped AS (
+        UPDATE payments_out SET next_attempt = NULL WHERE posting = ANY(ARRAY(SELECT posting FROM ended))
+    )
+    SELECT * FROM ended";
+const CONFLICTING: &str = "
+    SELECT payment FROM unnest($1::uuid[]) AS payment
+    WHERE NOT EXISTS (SELECT FROM postings WHERE posting = payment AND kind = 'payment_out' AND state = $2 OFFSET 0)";
 
 struct Claim<'a> {
     code: &'a str,
@@ -60,19 +69,19 @@ impl TransactionBody for Claim<'_> {
     type Output = Vec<Transfer>;
     async fn run(&self, tx: &Transaction) -> Result<Vec<Transfer>, Failure> {
         let day = now_in_china().date();
-        let rows = tx.query(CLAIM, &[&MESSAGE_PAYMENTS_MAX]).await?;
+        let rows = tx.query(CLAIM, &[&i64::try_from(MESSAGE_PAYMENTS_MAX).unwrap_or(i64::MAX)]).await?;
         rows.iter().map(|row| transfer(row, self.code, day)).collect()
     }
 }
 
-/// Claims due payments and returns their messages. The claim commits after the payments and waits for the
+/// Claims due payments and returns their number and messages. The claim commits after the payments and waits for the
 /// same replicas, so no payment is sent that a failover could lose.
-pub(crate) async fn claim(unit: &UnitContext, code: &str) -> Result<Vec<Vec<u8>>, Failure> {
+pub(crate) async fn claim(unit: &UnitContext, code: &str) -> Result<(usize, Vec<Vec<u8>>), Failure> {
     if !unit.read(&Due).await? {
-        return Ok(Vec::new());
+        return Ok((0, Vec::new()));
     }
     let transfers = unit.write(&Claim { code }).await?;
-    Ok(if transfers.is_empty() { Vec::new() } else { encode(transfers, code) })
+    Ok((transfers.len(), if transfers.is_empty() { Vec::new() } else { encode(transfers, code) }))
 }
 
 /// Encodes one message for all payments or, if that fails, one each, so that an invalid payment does not
@@ -119,7 +128,6 @@ impl TransactionBody for Due {
 }
 
 fn transfer(row: &Row, code: &str, day: Date) -> Result<Transfer, Failure> {
-    let text: String = row.try_get("text")?;
     Ok(Transfer {
         instruction_id: None,
         end_to_end_id: row.try_get("end_to_end_id")?,
@@ -148,7 +156,7 @@ fn transfer(row: &Row, code: &str, day: Date) -> Result<Transfer, Failure> {
         creditor_account: Account::proprietary(row.try_get::<_, String>("creditor_account")?),
         ultimate_creditor: None,
         purpose: None,
-        remittance: Some(text).filter(|text| !text.trim().is_empty()).into_iter().collect(),
+        remittance: PaymentDetails::from_row(row)?.remittance,
     })
 }
 
@@ -158,21 +166,21 @@ pub(crate) async fn settle_all(unit: &UnitContext, report: &Report) -> Result<()
         // An earlier delivery may have executed some of the payments, so only per-payment statuses count.
         tracing::error!(status = ?report.status, reasons = ?report.reasons, "a whole payment message was rejected");
     }
+    let mut settled = Vec::new();
     for transfer in &report.transfers {
         let payment = transfer.transaction_id.as_deref().and_then(|id| Uuid::try_parse(id).ok());
         let Some(payment) = payment else {
             tracing::error!(id = ?transfer.transaction_id, "status report for an unknown payment");
             continue;
         };
-        let status = match transfer.outcome.status {
-            Status::Settled => FinalStatus::Settled,
-            Status::Rejected => FinalStatus::Rejected(reason(&transfer.outcome)),
+        match transfer.outcome.status {
+            Status::Settled => settled.push(payment),
+            Status::Rejected => unit.write(&Return { payment, reason: reason(&transfer.outcome) }).await?,
             // Not final; another report follows.
-            _ => continue,
-        };
-        unit.write(&Settle { payment, status }).await?;
+            _ => {}
+        }
     }
-    Ok(())
+    if settled.is_empty() { Ok(()) } else { unit.write(&Settle(settled)).await }
 }
 
 fn reason(outcome: &Outcome) -> String {
@@ -182,64 +190,54 @@ fn reason(outcome: &Outcome) -> String {
     }
 }
 
-/// The final status of a payment.
-#[derive(Debug, Clone, PartialEq, Eq)]
-enum FinalStatus {
-    Settled,
-    Rejected(String),
-}
-
-impl FinalStatus {
-    fn state(&self) -> PostingState {
-        match self {
-            Self::Settled => PostingState::Completed,
-            Self::Rejected(_) => PostingState::Reversed,
+/// Ends the payments that are in transit, and returns their rows.
+async fn end(tx: &Transaction, payments: &[Uuid], state: PostingState, reason: Option<&str>) -> Result<Vec<Row>, Failure> {
+    let ended = tx.query(END, &[&payments, &state.as_str(), &reason]).await?;
+    if ended.len() < payments.len() {
+        for row in tx.query(CONFLICTING, &[&payments, &state.as_str()]).await? {
+            // The first status stands; the conflict needs manual reconciliation.
+            let payment: Uuid = row.try_get(0)?;
+            tracing::error!(%payment, %state, "the payment is unknown, or already has another final status");
         }
     }
+    Ok(ended)
 }
 
-struct Settle {
-    payment: Uuid,
-    status: FinalStatus,
-}
+/// Moves the amounts of settled payments from the clearing account to the nostro account.
+struct Settle(Vec<Uuid>);
 
 impl TransactionBody for Settle {
     type Output = ();
     async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
-        let Some(row) = tx.query_opt(OUTGOING, &[&self.payment]).await? else {
-            tracing::error!(payment = %self.payment, "status report for an unknown payment");
-            return Ok(());
-        };
-        let state = PostingState::parse(row.try_get("state")?)?;
-        if state != PostingState::InTransit {
-            if state != self.status.state() {
-                // The first status stands; the conflict needs manual reconciliation.
-                tracing::error!(payment = %self.payment, %state, end = ?self.status, "conflicting final statuses for a payment");
-            }
+        let mut postings = Vec::with_capacity(self.0.len());
+        for row in end(tx, &self.0, PostingState::Completed, None).await? {
+            let amount = Money::new(row.try_get("amount_minor")?, currency_of(&row)?);
+            let (account, text) = (row.try_get("account")?, row.try_get("text")?);
+            let draft = NewPosting::new(Uuid::now_v7(), PostingKind::PaymentSettled, account, amount, text);
+            let cleared = Leg::internal(CLEARING, Money::new(-amount.minor, amount.currency));
+            let legs = vec![cleared, Leg::internal(NOSTRO, amount)];
+            postings.push(NewPosting { peer: Some(row.try_get("posting")?), legs, ..draft });
+        }
+        if postings.is_empty() {
             return Ok(());
         }
-        self.book(tx, &row).await?;
-        let reason = match &self.status {
-            FinalStatus::Settled => None,
-            FinalStatus::Rejected(reason) => Some(reason),
-        };
-        tx.query(END, &[&self.payment, &self.status.state().as_str(), &reason]).await?;
-        tx.query(STOP_RETRIES, &[&self.payment]).await.map(drop)
+        let (_, mut writer) = LockedAccounts::lock(tx, &[], 2 * postings.len()).await?;
+        writer.post(tx, postings).await
     }
 }
 
-impl Settle {
-    /// Moves the amount out of the clearing account, to the nostro account or back to the payer.
-    async fn book(&self, tx: &Transaction, row: &Row) -> Result<(), Failure> {
-        if let FinalStatus::Rejected(_) = self.status {
-            return returns::post_return(tx, self.payment).await;
+/// Moves the amount of a rejected payment from the clearing account back to the payer.
+struct Return {
+    payment: Uuid,
+    reason: String,
+}
+
+impl TransactionBody for Return {
+    type Output = ();
+    async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
+        if end(tx, &[self.payment], PostingState::Reversed, Some(&self.reason)).await?.is_empty() {
+            return Ok(());
         }
-        let amount = Money::new(row.try_get("amount_minor")?, currency_of(row)?);
-        let (account, text) = (row.try_get("account")?, row.try_get("text")?);
-        let draft = NewPosting::new(Uuid::now_v7(), PostingKind::PaymentSettled, account, amount, text);
-        let cleared = Leg::internal(CLEARING, Money::new(-amount.minor, amount.currency));
-        let legs = vec![cleared, Leg::internal(NOSTRO, amount)];
-        let (_, mut writer) = LockedAccounts::lock(tx, &[], 2).await?;
-        writer.post(tx, vec![NewPosting { peer: Some(self.payment), legs, ..draft }]).await
+        returns::post_return(tx, self.payment).await
     }
 }

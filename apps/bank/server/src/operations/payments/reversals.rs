@@ -1,4 +1,4 @@
-//! Reverses cash movements and transfers.
+//! Reverses cash movements, transfers and the postings of term loans.
 
 use dujiang_bank_domain::parties::state::AccountAction;
 use dujiang_bank_domain::{AccountNumber, BankCode, Money};
@@ -6,13 +6,15 @@ use dujiang_sdk::{Failure, StoredResponse, Transaction, TransactionBody, Unit};
 use uuid::Uuid;
 
 use super::recalls;
+use crate::common::errors::forbidden;
 use crate::common::rows::{currency_of, parse_account_number};
 use crate::engine::instruction::Receipt;
 use crate::ledger::internal_accounts::CASH;
 use crate::ledger::locking::LockedAccounts;
 use crate::ledger::posting::{PostingKind, PostingState};
 use crate::ledger::writer::{Leg, NewPosting};
-use crate::policy::principal::Principal;
+use crate::policy::principal::{Principal, PrincipalType};
+use crate::subledgers::loan_corrections;
 
 /// Lock order: postings before accounts.
 const LOCK: &str = "
@@ -49,6 +51,15 @@ impl TransactionBody for ReversePosting<'_> {
         }
         let amount = Money::new(row.try_get("amount_minor")?, currency_of(&row)?);
         let payer = parse_account_number(row.try_get("account")?)?;
+        if matches!(kind, PostingKind::Repayment | PostingKind::LoanDrawn) {
+            // An officer's order gets here only with a second officer's approval.
+            if self.principal.kind() != PrincipalType::Officer {
+                return Err(forbidden("reversing a loan's posting needs an officer's order and its approval"));
+            }
+            let posting = loan_corrections::reverse(tx, payer, (self.posting, kind), (self.text, self.key)).await?;
+            let receipt = Receipt { posting, kind: PostingKind::Reversal, state: PostingState::Completed };
+            return StoredResponse::json(receipt.status(), &receipt);
+        }
         let payee: Option<&str> = row.try_get("to_account")?;
         if payee.is_some_and(|payee| crate::common::input::legacy_number(payee).is_ok()) {
             return Err(Failure::rejected(
@@ -80,7 +91,7 @@ impl TransactionBody for ReversePosting<'_> {
                 return StoredResponse::json(asked.status(), &asked);
             }
             _ => {
-                let detail = format!("a {kind} cannot be reversed; only cash movements and transfers can");
+                let detail = format!("a {kind} cannot be reversed; only cash movements, transfers, loan disbursements and repayments can");
                 return Err(Failure::rejected(BankCode::NotReversible, detail));
             }
         };
@@ -104,6 +115,10 @@ impl TransactionBody for ReversePosting<'_> {
         let receipt = Receipt::of(&draft);
         writer.post(tx, vec![NewPosting { key, reverses, value_day, legs, ..draft }]).await?;
         tx.query(MARK_REVERSED, &[&self.posting]).await?;
+        let original_day = row.try_get("value_day")?;
+        if kind != PostingKind::Deposit && original_day < writer.day() {
+            loan_corrections::recollect(tx, payer, original_day).await?;
+        }
         StoredResponse::json(receipt.status(), &receipt)
     }
 }

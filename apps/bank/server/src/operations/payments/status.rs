@@ -25,6 +25,12 @@ pub(crate) fn payment_status(response: Result<InstructionResult, Problem>) -> Ou
     }
 }
 
+/// The status of a stored transfer.
+pub(crate) fn scheduled(day: jiff::civil::Date) -> Outcome {
+    let detail = format!("it will be executed on {day}; resend the same file then to get its outcome");
+    Outcome { reasons: vec![Reason::new("NARR", &detail)], ..Outcome::plain(Status::Accepted) }
+}
+
 /// The status of a transfer that waits for a second officer; `path` locates the pending order.
 pub(crate) fn awaiting_approval(path: &str) -> Outcome {
     let reasons = vec![Reason::new("NARR", &format!("awaiting approval: {path}"))];
@@ -32,26 +38,30 @@ pub(crate) fn awaiting_approval(path: &str) -> Outcome {
 }
 
 /// True if the instruction may still execute: its outcome is unknown or the failure is retryable.
-fn is_undecided(problem: &Problem) -> bool {
+pub(crate) fn is_undecided(problem: &Problem) -> bool {
     let unknown = [Code::OutcomeUnknown, Code::IdempotencyInProgress, Code::Internal, Code::RateLimited];
     problem.is_not_executed() || problem.platform_code().is_some_and(|code| unknown.contains(&code))
 }
 
 fn rejected(problem: &Problem) -> Outcome {
     let detail = if problem.detail.is_empty() { &*problem.title } else { &problem.detail };
-    Outcome { reasons: vec![Reason::new(reason(problem), detail)], ..Outcome::plain(Status::Rejected) }
+    Outcome { reasons: vec![Reason::new(reason(&problem.code), detail)], ..Outcome::plain(Status::Rejected) }
 }
 
-/// The `ExternalStatusReason1Code` of a rejection; `NARR` refers to the narrative.
-fn reason(problem: &Problem) -> &'static str {
-    match BankCode::parse(&problem.code) {
+/// The `ExternalStatusReason1Code` of an error code; `NARR` refers to the narrative.
+pub(crate) fn reason(code: &str) -> &'static str {
+    match BankCode::parse(code) {
         Some(BankCode::AccountNumberInvalid | BankCode::AccountNotFound) => "AC01",
         Some(BankCode::AccountBlocked) => "AC06",
+        Some(BankCode::LimitExceeded) => "AM02",
         Some(BankCode::AmountInvalid) => "AM12",
         Some(BankCode::CurrencyMismatch | BankCode::CurrencyUnknown) => "AM11",
         Some(BankCode::InsufficientFunds) => "AM04",
-        None if problem.code == Code::Forbidden => "AG01",
-        None if problem.code == Code::IdempotencyKeyReused => "AM05",
+        Some(BankCode::NameMismatch) => "BE01",
+        Some(BankCode::DebtorBankInvalid) => "RC03",
+        Some(BankCode::CreditorBankInvalid) => "RC04",
+        None if code == Code::Forbidden.as_str() => "AG01",
+        None if code == Code::IdempotencyKeyReused.as_str() => "AM05",
         _ => "NARR",
     }
 }

@@ -1,0 +1,60 @@
+//! Rewrites the equivalent forms that XML Schema and older message versions permit to the one form that is validated.
+
+use crate::messages::date_time::parse_date;
+use crate::messages::schema::{Content, Value};
+use crate::messages::xml::Element;
+
+/// Characters of `YYYY-MM-DD`.
+const DATE_CHARS: usize = 10;
+/// Digits of a second's fraction that are kept.
+const FRACTION_DIGITS_MAX: usize = 9;
+
+/// Renames the elements of the 2009 release to those of the 2019 release.
+pub(crate) fn upgrade(element: &mut Element) {
+    match &*element.name {
+        "BIC" => element.name = "BICFI".into(),
+        "BICOrBEI" => element.name = "AnyBIC".into(),
+        "ReqdExctnDt" if element.children.is_empty() => {
+            element.children.push(Element::leaf("Dt", std::mem::take(&mut element.text)));
+        }
+        _ => {}
+    }
+    element.children.iter_mut().for_each(upgrade);
+}
+
+/// Trims the values whose type collapses white space, and removes optional texts that are blank.
+pub(crate) fn normalize(element: &mut Element, content: Content) {
+    match content {
+        Content::Sequence(parts) | Content::Choice(parts) => element.children.retain_mut(|child| {
+            let Some(part) = parts.iter().find(|part| *part.name == *child.name) else { return true };
+            normalize(child, part.content);
+            let is_blank = child.children.is_empty() && child.text.trim().is_empty();
+            !(is_blank && part.min_occurs == 0 && matches!(part.content, Content::Value(Value::Text(_))))
+        }),
+        Content::Value(Value::Date) => element.text = without_zone(element.text.trim()).to_owned(),
+        Content::Value(Value::DateTime) => element.text = date_time(element.text.trim()),
+        Content::Value(Value::Flag | Value::Decimal) | Content::Amount { .. } => {
+            element.text = element.text.trim().to_owned();
+        }
+        _ => {}
+    }
+}
+
+/// A date means that calendar day in any time zone.
+fn without_zone(text: &str) -> &str {
+    match text.split_at_checked(DATE_CHARS) {
+        Some((date, zone)) if zone == "Z" || zone.len() == 6 && zone.starts_with(['+', '-']) => date,
+        _ => text,
+    }
+}
+
+fn date_time(text: &str) -> String {
+    if let Some((date, rest)) = text.split_once("T24:00:00")
+        && let Some(next) = parse_date(date).ok().and_then(|date| date.tomorrow().ok())
+    {
+        return format!("{next}T00:00:00{rest}");
+    }
+    let Some((whole, rest)) = text.split_once('.') else { return text.to_owned() };
+    let digits = rest.bytes().take_while(u8::is_ascii_digit).count();
+    format!("{whole}.{}{}", &rest[..digits.min(FRACTION_DIGITS_MAX)], &rest[digits..])
+}

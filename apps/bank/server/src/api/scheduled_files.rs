@@ -1,0 +1,88 @@
+//! Background job that executes the transfers of stored payment files when they are due.
+//!
+//! It submits them like a request of their sender, under the keys of a resent file. Mandates, limits and approvals therefore apply
+//! as of the execution date, and each transfer is executed once.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use dujiang_bank_domain::messages::pain001;
+use dujiang_sdk::{Failure, Transaction, TransactionBody, UnitContext};
+use jiff::civil::Date;
+use tokio_postgres::Row;
+
+use super::access::Access;
+use super::bulk_transfers::submit_each;
+use super::pain001::{next_day_after, to_instructions};
+use super::state::ApiState;
+use crate::operations::payments::files::FileDates;
+use crate::operations::payments::status::is_undecided;
+
+const POLL: Duration = Duration::from_secs(5);
+
+/// The next due file in the order of the primary key, so that one that fails delays no other.
+const NEXT: &str = "
+    SELECT account, message_id, content, sender, due, first_day, last_day, due_through()
+    FROM scheduled_files JOIN payment_files USING (account, message_id)
+    WHERE due <= (SELECT due_through()) AND (account, message_id) > ($1, $2) ORDER BY account, message_id LIMIT 1";
+const POSTPONE: &str = "UPDATE scheduled_files SET due = $3 WHERE account = $1 AND message_id = $2";
+const DELETE: &str = "DELETE FROM scheduled_files WHERE account = $1 AND message_id = $2";
+
+/// The sending account and the `MsgId`.
+#[derive(Debug, Default)]
+struct FileKey(String, String);
+
+/// Runs for one unit until the future is dropped.
+pub(crate) async fn run(unit: UnitContext, state: &Arc<ApiState>) {
+    loop {
+        let mut key = FileKey::default();
+        while let Ok(Some(row)) = unit.read(&Next(&key)).await {
+            key = FileKey(row.get("account"), row.get("message_id"));
+            if let Err(failure) = execute(&unit, state, &key, &row).await {
+                let error = &failure as &dyn std::error::Error;
+                tracing::warn!(unit = %unit.unit().name(), error, message_id = key.1, "a scheduled payment file will be retried");
+            }
+        }
+        tokio::time::sleep(POLL).await;
+    }
+}
+
+async fn execute(unit: &UnitContext, state: &Arc<ApiState>, key: &FileKey, row: &Row) -> Result<(), Failure> {
+    let (FileDates { window, due_through }, due) = (FileDates::from_row(row)?, row.try_get::<_, Date>("due")?);
+    let content: Vec<u8> = row.try_get("content")?;
+    let file = state.xml.run(move || pain001::read(&content, window)).await?;
+    let file = file.map_err(|errors| Failure::internal(format!("a stored payment file is invalid: {errors}")))?;
+    let access = Access::of_stored_claims(state, unit, row.try_get("sender")?)?;
+    let orders = to_instructions(state, &access, &file).into_iter();
+    let orders: Vec<_> = orders.filter(|(day, _)| (due..=due_through).contains(day)).map(|(_, order)| order).collect();
+    for chunk in orders.chunks(access.batch_max()) {
+        let (_, results) = submit_each(&access, chunk.to_vec()).await.map_err(|rejection| Failure::Rejected(rejection.0))?;
+        if let Some(problem) = results.into_iter().filter_map(Result::err).find(is_undecided) {
+            return Err(Failure::Rejected(problem));
+        }
+    }
+    unit.write(&Advance(key, next_day_after(&file, due_through))).await
+}
+
+struct Next<'a>(&'a FileKey);
+
+impl TransactionBody for Next<'_> {
+    type Output = Option<Row>;
+    async fn run(&self, tx: &Transaction) -> Result<Option<Row>, Failure> {
+        tx.query_opt(NEXT, &[&self.0.0, &self.0.1]).await
+    }
+}
+
+/// Moves a file to its next execution date, or deletes it.
+struct Advance<'a>(&'a FileKey, Option<Date>);
+
+impl TransactionBody for Advance<'_> {
+    type Output = ();
+    async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
+        let Self(FileKey(account, message_id), next) = self;
+        match next {
+            Some(due) => tx.query(POSTPONE, &[account, message_id, due]).await.map(drop),
+            None => tx.query(DELETE, &[account, message_id]).await.map(drop),
+        }
+    }
+}

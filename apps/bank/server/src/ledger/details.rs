@@ -1,0 +1,77 @@
+//! What a payment states besides its accounts and amount, and the confirmation of its payee.
+
+use dujiang_bank_domain::messages::common::Remittance;
+use dujiang_sdk::Failure;
+use serde::{Deserialize, Serialize};
+use tokio_postgres::Row;
+
+use crate::common::errors::internal_error;
+
+/// Payment schemes truncate names, but not to fewer characters than this.
+const TRUNCATED_CHARS_MIN: usize = 70;
+
+/// The column `postings.details`, and part of a message to the payee's unit.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct PaymentDetails {
+    /// The payer's reference.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) end_to_end_id: Option<String>,
+    /// The payer's name, if the account is in another unit.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) debtor: Option<String>,
+    /// That account's number.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) debtor_account: Option<String>,
+    /// The payee's name according to the payer. An account of this bank is credited only if it is the holder's.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub(crate) creditor: Option<String>,
+    /// The complete remittance information, of which the narrative is the beginning.
+    #[serde(skip_serializing_if = "Remittance::is_empty")]
+    pub(crate) remittance: Remittance,
+}
+
+impl PaymentDetails {
+    /// Decodes the column `details`. Without remittance information, the column `text` becomes its only line.
+    pub(crate) fn from_row(row: &Row) -> Result<Self, Failure> {
+        let stored = row.try_get::<_, Option<serde_json::Value>>("details")?.map(serde_json::from_value).transpose();
+        let mut details: Self = stored.map_err(|error| internal_error(&error))?.unwrap_or_default();
+        if details.remittance.is_empty() {
+            details.remittance = Remittance::line(row.try_get("text")?);
+        }
+        Ok(details)
+    }
+}
+
+/// Compares names by their letters and digits, ignoring case and full-width forms.
+pub(crate) fn is_same_name(stated: &str, holder: &str) -> bool {
+    let narrow = |c: char| match c {
+        '！'..='～' => char::from_u32(u32::from(c) - 0xfee0).unwrap_or(c),
+        _ => c,
+    };
+    let key = |name: &str| name.chars().map(narrow).filter(|c| c.is_alphanumeric()).flat_map(char::to_lowercase).collect::<String>();
+    let (is_truncated, stated, holder) = (stated.chars().count() >= TRUNCATED_CHARS_MIN, key(stated), key(holder));
+    stated == holder || is_truncated && 2 * stated.chars().count() >= TRUNCATED_CHARS_MIN && holder.starts_with(&stated)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn compares_names() {
+        let long = "a".repeat(80);
+        for (stated, holder, expected) in [
+            ("LI  BING", "Li Bing", true),
+            ("竹编（青神）ＡＢ社", "竹编(青神)ab社", true),
+            ("阿不都·热合曼", "阿不都•热合曼", true),
+            (&long[..70], &long, true),
+            (&long[..69], &long, false),
+            (&"-".repeat(70), "李冰", false),
+            ("李", "李冰", false),
+            ("Li Bing", "李冰", false),
+        ] {
+            assert_eq!(is_same_name(stated, holder), expected, "{stated}");
+        }
+    }
+}

@@ -1,0 +1,173 @@
+//! Corrects term loans by reversing postings and replaying the rest: after a wrong repayment or disbursement, and after a
+//! back-valued credit to the repayment account.
+
+use dujiang_bank_domain::end_of_day::loans::Repayment;
+use dujiang_bank_domain::end_of_day::{Posting, PostingKey, PostingKind as DomainKind};
+use dujiang_bank_domain::parties::state::AccountAction;
+use dujiang_bank_domain::{AccountNumber, BankCode, Money};
+use dujiang_sdk::{Failure, Transaction};
+use jiff::civil::Date;
+use uuid::Uuid;
+
+use super::locked_loan::LockedLoan;
+use super::posting::post_instruction;
+use crate::catalog::products::Catalog;
+use crate::common::chart::accounting_rules;
+use crate::common::errors::internal_error;
+use crate::common::rows::{currency_of, parse_account_number};
+use crate::ledger::locking::LockedAccounts;
+use crate::ledger::posting::PostingKind;
+use crate::ledger::value_dated::ValueDatedBalances;
+use crate::ledger::writer::{Leg, NewPosting};
+
+/// The term loans of a repayment account on which penalty interest has accrued.
+const PENALIZED: &str = "
+    SELECT account FROM loan_agreements JOIN loan_state USING (account) JOIN accounts USING (account)
+    WHERE repaid_from = $1 AND state <> 'closed' AND NOT agreement ? 'credit' AND (penalty_minor > 0 OR EXISTS (
+        SELECT FROM repayment_schedule WHERE repayment_schedule.account = loan_agreements.account AND grace_minor > 0
+    )) ORDER BY account";
+/// A loan's repayments, found through the entries of its repayment account.
+const REPAYMENTS: &str = "
+    SELECT postings.posting, postings.value_day,
+        coalesce(sum(entries.amount_minor) FILTER (WHERE gl LIKE '%/113202'), 0)::bigint AS penalty,
+        coalesce(sum(entries.amount_minor) FILTER (WHERE gl LIKE '%/113201'), 0)::bigint AS interest,
+        coalesce(sum(entries.amount_minor) FILTER (WHERE entries.account = $1), 0)::bigint AS principal
+    FROM postings JOIN entries
+        ON entry BETWEEN first_entry AND last_entry AND entries.booking_day = postings.booking_day AND entries.posting = postings.posting
+    WHERE postings.posting IN (SELECT posting FROM entries WHERE account = $2)
+        AND kind = 'repayment' AND state = 'completed' AND postings.account = $1
+    GROUP BY postings.posting ORDER BY 2, 1";
+/// A prepayment is an instalment without days, or one that is due off the monthly cycle.
+const IS_PREPAID_ON: &str = "
+    SELECT FROM repayment_schedule JOIN loan_agreements USING (account) WHERE account = $1 AND due = $2 AND (due = from_day OR NOT EXISTS (
+        SELECT FROM generate_series(1, (agreement->'terms'->>'periods')::integer) AS period
+        WHERE due = drawn_on + make_interval(months => period * (agreement->'terms'->>'every_months')::integer)
+    ))";
+/// Marks a posting as reversed, and returns its entries.
+const REVERSE: &str = "
+    WITH original AS (UPDATE postings SET state = 'reversed' WHERE posting = $1 AND state = 'completed' RETURNING *)
+    SELECT original.amount_minor AS total, original.value_day, entries.account, entries.amount_minor, entries.currency, gl
+    FROM original JOIN entries USING (posting, booking_day) WHERE entry BETWEEN first_entry AND last_entry ORDER BY entry";
+const CLOSE: &str = "UPDATE accounts SET state = 'closed' WHERE account = $1";
+
+fn not_reversible(detail: &str) -> Failure {
+    Failure::rejected(BankCode::NotReversible, detail)
+}
+
+async fn repayments(tx: &Transaction, loan: &LockedLoan) -> Result<Vec<(Uuid, Repayment)>, Failure> {
+    let names = [loan.row.account_ref.account, loan.repaid_from()?].map(|number| number.to_string());
+    let decode = |row: tokio_postgres::Row| {
+        let repayment = Repayment {
+            value_on: row.try_get("value_day")?,
+            penalty_minor: row.try_get("penalty")?,
+            interest_minor: row.try_get("interest")?,
+            principal_minor: row.try_get("principal")?,
+        };
+        Ok((row.try_get("posting")?, repayment))
+    };
+    tx.query(REPAYMENTS, &[&names[0], &names[1]]).await?.into_iter().map(decode).collect()
+}
+
+/// Posts the mirror image of one of the loan's postings, with its value date.
+async fn post_reversal(
+    tx: &Transaction,
+    loan: &LockedLoan,
+    original: Uuid,
+    (text, key): (&str, Option<&str>),
+) -> Result<Uuid, Failure> {
+    let (own, source) = (loan.row.account_ref.account, loan.repaid_from()?);
+    let rows = tx.query(REVERSE, &[&original]).await?;
+    let first = rows.first().ok_or_else(|| not_reversible("the posting is reversed"))?;
+    let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[own, source], rows.len()).await?;
+    let (currency, mut legs) = (currency_of(first)?, Vec::with_capacity(rows.len()));
+    for row in &rows {
+        let (name, minor): (&str, i64) = (row.try_get("account")?, -row.try_get::<_, i64>("amount_minor")?);
+        let leg = match name.parse().ok().and_then(|number| accounts.get(number).ok()) {
+            None => Leg::internal(name, Money::new(minor, currency)),
+            Some(account) if account.number == own => account.force_credit(minor)?,
+            Some(account) if minor > 0 => account.reverse_in(minor)?,
+            Some(account) => account.reverse_out(-minor).map_err(Failure::Rejected)?,
+        };
+        legs.push(Leg { gl: row.try_get("gl")?, ..leg });
+    }
+    let (posting, amount) = (Uuid::now_v7(), Money::new(first.try_get("total")?, currency));
+    let draft = NewPosting::new(posting, PostingKind::Reversal, &own.to_string(), amount, text);
+    let (key, reverses, value_day) = (key.map(str::to_owned), Some(original), Some(first.try_get("value_day")?));
+    writer.post(tx, vec![NewPosting { key, reverses, value_day, legs, ..draft }]).await?;
+    Ok(posting)
+}
+
+/// Reverses a repayment or the disbursement of a term loan, and returns the reversal.
+///
+/// The instalments of a reversed repayment are in arrears as if it had never been made. A reversed disbursement closes the loan.
+pub(crate) async fn reverse(
+    tx: &Transaction,
+    loan: AccountNumber,
+    (original, kind): (Uuid, PostingKind),
+    (text, key): (&str, &str),
+) -> Result<Uuid, Failure> {
+    let (catalog, loan) = (Catalog::read(tx).await?, LockedLoan::lock(tx, loan).await?);
+    let (row, name) = (&loan.row, loan.row.account_ref.account.to_string());
+    if row.state.credit.is_some() {
+        return Err(not_reversible("a posting of a credit line cannot be reversed; draw or repay the amount"));
+    }
+    let (reversed, kept): (Vec<_>, Vec<_>) =
+        repayments(tx, &loan).await?.into_iter().partition(|(posting, _)| *posting == original);
+    if kind == PostingKind::LoanDrawn {
+        if !kept.is_empty() {
+            return Err(not_reversible("the loan has repayments; reverse them first"));
+        }
+        let accruals = row.final_accruals(loan.day, 0, accounting_rules()?).map_err(|error| internal_error(&error))?;
+        post_instruction(tx, &accruals, &[&row.account_ref], &format!("cancellation of loan {name}")).await?;
+        let reversal = post_reversal(tx, &loan, original, (text, Some(key))).await?;
+        return tx.query(CLOSE, &[&name]).await.map(|_| reversal);
+    }
+    for (_, repayment) in &reversed {
+        if !tx.query(IS_PREPAID_ON, &[&name, &repayment.value_on]).await?.is_empty() {
+            return Err(not_reversible("an early repayment on that day has changed the schedule"));
+        }
+    }
+    let kept: Vec<Repayment> = kept.into_iter().map(|(_, repayment)| repayment).collect();
+    let replayed =
+        row.state.replay(&row.agreement, &kept, |_| 0, &catalog.rates).map_err(|error| internal_error(&error))?;
+    let reversal = post_reversal(tx, &loan, original, (text, Some(key))).await?;
+    loan.save(tx, replayed.state).await.map(|()| reversal)
+}
+
+/// After a credit with the value date `since`, repeats the collections of the account's loans from that day, if that lowers their
+/// penalty interest. Later repayments are reversed and collected again, which refunds the penalty that they paid.
+pub(crate) async fn recollect(tx: &Transaction, source: AccountNumber, since: Date) -> Result<(), Failure> {
+    for found in tx.query(PENALIZED, &[&source.to_string()]).await? {
+        let (catalog, loan) = (Catalog::read(tx).await?, LockedLoan::lock(tx, parse_account_number(found.try_get(0)?)?).await?);
+        let (row, account) = (&loan.row, loan.source());
+        let Ok(blocked) = account.blocked_minor(AccountAction::Debit) else { return Ok(()) };
+        let reserved = account.held_minor.saturating_add(blocked.unwrap_or_default());
+        let (kept, later): (Vec<_>, Vec<_>) =
+            repayments(tx, &loan).await?.into_iter().partition(|(_, it)| it.value_on < since);
+        let mut balances = ValueDatedBalances::read(tx, source, account.balance_minor, since).await?;
+        for (_, it) in &later {
+            balances.add(it.value_on, it.penalty_minor + it.interest_minor + it.principal_minor);
+        }
+        let available = |day| if day < since { 0 } else { balances.lowest_from(day).saturating_sub(reserved) };
+        let kept: Vec<Repayment> = kept.into_iter().map(|(_, repayment)| repayment).collect();
+        let replayed =
+            row.state.replay(&row.agreement, &kept, available, &catalog.rates).map_err(|error| internal_error(&error))?;
+        if !replayed.improves_on(&row.state) {
+            continue;
+        }
+        let text = format!("loan {}, collected again after a back-valued credit", row.account_ref.account);
+        for (posting, _) in later {
+            post_reversal(tx, &loan, posting, (&text, None)).await?;
+        }
+        let from = row.repaid_from.as_ref().ok_or_else(|| Failure::internal("a loan has no repayment account"))?;
+        let mut postings = Vec::with_capacity(replayed.collections.len());
+        for (value_on, paid) in &replayed.collections {
+            let lines = row.repayment(from, paid, accounting_rules()?).map_err(|error| internal_error(&error))?;
+            let key = PostingKey { day: loan.day, kind: DomainKind::Repayment, account: row.account_ref.account, part: 0 };
+            postings.push(Posting { key, booked_on: loan.day, value_on: *value_on, text: None, lines });
+        }
+        post_instruction(tx, &postings, &[&row.account_ref, from], &text).await?;
+        loan.save(tx, replayed.state).await?;
+    }
+    Ok(())
+}

@@ -1,0 +1,48 @@
+//! Sends signed messages to their unit through the local gateway.
+
+use dujiang_api::protocol::HEADER_IDEMPOTENCY_KEY;
+use http::StatusCode;
+use http::header::CONTENT_TYPE;
+use serde::de::DeserializeOwned;
+
+use crate::message::{HEADER_SIGNATURE, Message};
+use crate::trace::{TRACEPARENT, Trace};
+use crate::units::Units;
+
+/// An outcome has a few hundred bytes.
+const RESPONSE_BYTES_MAX: u64 = 1 << 20;
+
+/// Why the outcome of a delivery is unknown.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DeliveryError {
+    #[error(transparent)]
+    Http(#[from] reqwest::Error),
+    #[error("the response has the status {0}")]
+    Status(StatusCode),
+    #[error(transparent)]
+    Body(#[from] serde_json::Error),
+}
+
+/// Sends a body to the receiver of `first`.
+pub(crate) async fn post<T: DeserializeOwned>(
+    http: &reqwest::Client,
+    units: &Units,
+    first: &Message,
+    body: String,
+    parent: Option<Trace>,
+) -> Result<T, DeliveryError> {
+    let signature = units.secret().sign(body.as_bytes());
+    let url = format!("{}/v1/messages/{}", units.mesh().trim_end_matches('/'), first.to);
+    let request = http.post(url).header(CONTENT_TYPE, "application/json");
+    let mut request = request.header(HEADER_IDEMPOTENCY_KEY, first.id.to_string());
+    if let Some(parent) = parent {
+        request = request.header(TRACEPARENT, parent.to_string());
+    }
+    let response = request.header(HEADER_SIGNATURE, signature).body(body).send().await?;
+    let status = response.status();
+    // Only a 200 from the receiver is final. Anything else, including gateway errors, is retried.
+    if status != StatusCode::OK || response.content_length().is_none_or(|n| n > RESPONSE_BYTES_MAX) {
+        return Err(DeliveryError::Status(status));
+    }
+    Ok(serde_json::from_slice(&response.bytes().await?)?)
+}
