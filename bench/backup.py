@@ -12,7 +12,7 @@ import sys
 import time
 
 from dujiang import READY_S
-from ledger.run import Bank
+from ledger.bank import Bank
 
 ACCOUNTS, CONNECTIONS, ROUND_S = 100_000, 256, 8
 UNIT = "unit-1"

@@ -14,7 +14,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from backup import PG_BIN, timed
 from dujiang import ROOT
-from ledger.run import Bank
+from ledger.bank import Bank
 
 TOOLS = ROOT / "target/tools"
 NEW_BIN = TOOLS / "postgresql-18.6/bin"

@@ -15,7 +15,7 @@ from concurrent.futures import ThreadPoolExecutor
 
 from cutovers import load_until
 from dujiang import NET, ROOT
-from ledger.run import Bank
+from ledger.bank import Bank
 
 IDENTICAL_ROLLOUTS, ADMISSIONS = 20, 1000
 FIXTURE = ROOT / "tests/e2e/runtime/programs/release_fixture.py"

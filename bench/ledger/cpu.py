@@ -11,8 +11,8 @@ PARTS = ("client", "gateway", "bank", "primary", "standby", "platform")
 class CpuTimer:
     """Accumulates CPU seconds by component for the processes of a data directory."""
 
-    def __init__(self, data, standby):
-        self._data, self._standby = str(data), standby
+    def __init__(self, data):
+        self._data = str(data)
         self.seconds = {}
 
     def __enter__(self):
@@ -47,9 +47,11 @@ class CpuTimer:
         name = (process / "comm").read_text().strip()
         if name == "postgres":
             # Every PostgreSQL process runs in its data directory.
-            place = os.readlink(process / "cwd")
-            return None if self._data not in place else "standby" if self._standby in place else "primary"
-        if not name.startswith("dujiang") or self._data.encode() not in (process / "environ").read_bytes():
+            if self._data not in os.readlink(process / "cwd"):
+                return None
+            return "standby" if (process / "cwd" / "standby.signal").exists() else "primary"
+        words = (process / "cmdline").read_bytes()
+        # A load generator is counted when it is reaped.
+        if name.startswith(("dujiang-bank-to", "pgbench")) or self._data.encode() not in words + (process / "environ").read_bytes():
             return None
-        words = (process / "cmdline").read_bytes().split(b"\0")
-        return "bank" if name == "dujiang-bank" else "gateway" if words[1] == b"gateway" else "platform"
+        return "bank" if name == "dujiang-bank" else "gateway" if words.split(b"\0")[1] == b"gateway" else "platform"

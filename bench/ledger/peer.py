@@ -1,4 +1,4 @@
-"""The pgbench baseline: a primary and a synchronous standby, configured like a unit's."""
+"""The pgbench baseline: a primary and quorum standbys, configured like a unit's."""
 
 import glob
 import pathlib
@@ -9,19 +9,20 @@ import tempfile
 import time
 
 SYSTEM_USER = "postgres"
-HOST, PORT, STANDBY_PORT = "127.93.99.1", 5499, 5498
+HOST, PORT = "127.93.99.1", 5499
 READY_S = 120
 
 
 class Peer:
-    """Runs both servers, initialized for pgbench, for the duration of the context."""
+    """Runs the servers, initialized for pgbench, for the duration of the context."""
 
-    def __init__(self, settings, scale):
+    def __init__(self, settings, scale, standbys=1):
         self._bin = sorted(glob.glob("/usr/lib/postgresql/*/bin"), key=lambda path: int(path.split("/")[4]))[-1]
         self.data = pathlib.Path(tempfile.mkdtemp(prefix="dujiang-bench-ledger-"))
         self.data.chmod(0o755)
         shutil.chown(self.data, SYSTEM_USER, SYSTEM_USER)
         self._settings, self._scale, self._servers = settings, scale, []
+        self._standbys = {f"standby{number}": PORT - number for number in range(1, standbys + 1)}
 
     def __enter__(self):
         try:
@@ -38,19 +39,21 @@ class Peer:
         shutil.rmtree(self.data, ignore_errors=True)
 
     def _start(self):
-        primary, standby = self.data / "primary", self.data / "standby"
+        primary = self.data / "primary"
         self._run("initdb", "--pgdata", primary, "--data-checksums", "--wal-segsize=1", "--no-locale", "--encoding=UTF8",
                   "--username=postgres", "--auth=trust")
         self._configure(primary, PORT)
-        self._serve(primary)
-        self._run("pg_basebackup", "--pgdata", standby, "--checkpoint=fast", "--write-recovery-conf", *self._at(PORT))
-        self._configure(standby, STANDBY_PORT)
-        with open(standby / "postgresql.auto.conf", "a") as conf:
-            conf.write(f"primary_conninfo = 'host={HOST} port={PORT} user=postgres application_name=standby'\n")
-        self._serve(standby)
-        self._sql("ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 (standby)'")
+        self._serve(primary, PORT)
+        for name, port in self._standbys.items():
+            standby = self.data / name
+            self._run("pg_basebackup", "--pgdata", standby, "--checkpoint=fast", "--write-recovery-conf", *self._at(PORT))
+            self._configure(standby, port)
+            with open(standby / "postgresql.auto.conf", "a") as conf:
+                conf.write(f"primary_conninfo = 'host={HOST} port={PORT} user=postgres application_name={name}'\n")
+            self._serve(standby, port)
+        self._sql(f"ALTER SYSTEM SET synchronous_standby_names = 'ANY 1 ({', '.join(self._standbys)})'")
         self._sql("SELECT pg_reload_conf()")
-        self._wait("SELECT 1 FROM pg_stat_replication WHERE sync_state = 'quorum'")
+        self._wait(f"SELECT 1 FROM pg_stat_replication WHERE sync_state = 'quorum' HAVING count(*) = {len(self._standbys)}")
         self._sql("CREATE DATABASE tpcb")
         self._run("pgbench", "--initialize", "--quiet", f"--scale={self._scale}", *self._at(PORT), "tpcb")
 
@@ -62,11 +65,10 @@ class Peer:
         with open(data / "pg_hba.conf", "a") as hba:
             hba.write("host all,replication postgres 127.0.0.0/8 trust\n")
 
-    def _serve(self, data):
+    def _serve(self, data, port):
         log = open(data.with_suffix(".log"), "ab")
         self._servers.append(subprocess.Popen([f"{self._bin}/postgres", "-D", data], user=SYSTEM_USER, group=SYSTEM_USER,
                                               extra_groups=[], cwd="/", stdout=log, stderr=subprocess.STDOUT))
-        port = PORT if data.name == "primary" else STANDBY_PORT
         deadline = time.monotonic() + READY_S
         while subprocess.run([f"{self._bin}/pg_isready", "-q", *self._at(port)], check=False).returncode != 0:
             if time.monotonic() > deadline:

@@ -1,15 +1,14 @@
 #!/usr/bin/python3
 """Compares the bank's transfer throughput with pgbench TPC-B on identically configured PostgreSQL servers.
 
-Both have a primary and a synchronous standby. pgbench uses prepared statements over a Unix socket; the best of 8, 16 and
-32 clients counts. The bank is called over HTTP through the gateway. Rounds alternate, and medians are written to
-bench/results/ledger*.{json,md,svg}.
+pgbench uses prepared statements over a Unix socket; the best of 8, 16 and 32 clients counts. The bank is called over HTTP
+through the gateway. Medians are written to bench/results/ledger*.{json,md,svg}.
 
-    bench/ledger/run.py [rates] [growth] [units] [--rounds 3] [--seconds 10] [--accounts 100000] [--sizes 100000,1000000]
+    bench/ledger/run.py [shipped] [rates] [growth] [--rounds 3] [--seconds 10] [--accounts 100000] [--sizes 100000,1000000]
 
-    rates   throughput and CPU time of every workload, against pgbench
-    growth  throughput by number of accounts
-    units   one unit against two
+    shipped  the topology of examples/two-regions.yaml, and the same with one unit and six, against pgbench with two standbys
+    rates    throughput and CPU time of every workload on one unit, against pgbench with one standby
+    growth   throughput of one unit by number of accounts
 """
 
 import argparse
@@ -18,28 +17,19 @@ import os
 import pathlib
 import re
 import statistics
-import subprocess
 import sys
 import time
 
 sys.dont_write_bytecode = True
 HERE = pathlib.Path(__file__).resolve().parent
-ROOT = HERE.parents[1]
 sys.path[:0] = [str(HERE), str(HERE.parent)]
 
-from dujiang import Dujiang  # noqa: E402
+from ledger.bank import Bank, ShippedBank  # noqa: E402
 from peer import Peer  # noqa: E402
 from cpu import CpuTimer  # noqa: E402
 import report  # noqa: E402
 
 PGBENCH_CLIENTS = (8, 16, 32)
-# Required time without an autovacuum worker after seeding; the launcher wakes once a minute.
-SETTLED_S, SETTLING_S_MAX = 70, 900
-WARMING_S = 10
-# Settings copied from the unit's primary to the baseline.
-SETTINGS = ("shared_buffers", "fsync", "full_page_writes", "wal_level", "synchronous_commit", "wal_buffers", "max_wal_size",
-            "checkpoint_timeout", "checkpoint_completion_target", "max_connections", "wal_keep_size", "max_wal_senders",
-            "max_replication_slots", "hot_standby", "wal_compression", "backend_flush_after", "max_parallel_workers_per_gather")
 # name, workload, connections, baseline, minimum ratio (or minimum rate)
 KINDS = [
     ("bulk transfers", "bulk", 8, "pgbench", 10.0),
@@ -52,30 +42,23 @@ KINDS = [
 PACE, P99_MS_MAX = 0.7, 50
 GROWTH = [kind for kind in KINDS if kind[1] in ("bulk", "transfers", "reads")]
 # Shared buffers are sized for the final number of accounts.
-BUFFERS_MB, GROWN_BUFFERS_MB = 1024, 4096
-SECOND_UNIT = """
-  - name: unit-2
-    application: bank
-    home: chengdu-2
-    replicas: [chengdu-1, chengdu-2]
-    slots: [8192-16383]
-    durability: synchronous
-    port: 5402
-    buffers_mb: 1024
-"""
+GROWN_BUFFERS_MB = 4096
+# Minimum ratio to pgbench on the shipped topology.
+SHIPPED_TARGETS = {"single transfers": 1.0, "bulk transfers": 3.0, "default mix": 0.7}
 
 
 def main():
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("parts", nargs="*", metavar="part", help="rates, growth, units; all if none is named")
+    parser.add_argument("parts", nargs="*", metavar="part", help="shipped, rates, growth; all if none is named")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=10, help="of each run")
     parser.add_argument("--accounts", type=int, default=100_000, help="while rates are measured")
     parser.add_argument("--sizes", default="100000,1000000", help="of growth")
+    parser.add_argument("--units", default="3,1,6", help="of shipped; the first is compared with the targets")
     parser.add_argument("--scale", type=int, default=20, help="pgbench's: 100,000 accounts each")
     parser.add_argument("--results", type=pathlib.Path, default=HERE.parent / "results")
     args = parser.parse_args()
-    parts = {"rates": rates, "growth": growth, "units": units}
+    parts = {"shipped": shipped, "rates": rates, "growth": growth}
     if unknown := set(args.parts) - set(parts):
         parser.error(f"there is no part {', '.join(unknown)}")
     args.results.mkdir(exist_ok=True)
@@ -88,6 +71,68 @@ def main():
         for file, text in report.plots(result).items():
             (args.results / file).write_text(text)
     print(report.page(result))
+
+
+def shipped(args):
+    """Completed work on three data centers. pgbench runs before and after, while no platform competes for the CPUs."""
+    counts, by_units, spent, pgbench = [int(count) for count in args.units.split(",")], {}, {}, []
+    for count in counts:
+        with ShippedBank(count) as ours:
+            idle = ours.idle_cores() if count == counts[0] else idle
+            ours.seed(args.accounts)
+            runs = by_units[str(count)] = {name: [] for name in SHIPPED_TARGETS}
+            for _ in range(args.rounds):
+                for name, kind, connections in (("single transfers", "transfers", 510), ("bulk transfers", "bulk", 6)):
+                    stats = ours.transfers(kind, connections, args.seconds)
+                    runs[name].append(stats["credits_per_second"])
+                    spent.setdefault((count, name), []).append(stats.pop("cpu"))
+                    progress(f"  {count} units: {name} {stats}")
+                rate, each = ours.default_mix(args.seconds)
+                runs["default mix"].append(rate)
+                spent.setdefault((count, "default mix"), []).append(each)
+                progress(f"  {count} units: default mix {rate:.0f}/s {each}")
+            if count == counts[0]:
+                limits = behavior_at_limits(ours, *(statistics.median(runs[name]) for name in ("single transfers", "default mix")), args)
+        if count in (counts[0], counts[-1]):
+            with Peer(ours.settings, args.scale, standbys=2) as peer:
+                pgbench.append(tpcb(peer, args.seconds, spent))
+                progress(f"  pgbench {pgbench[-1]:.0f}/s")
+    runs = {"pgbench": pgbench, **by_units[str(counts[0])]}
+    median = {name: statistics.median(values) for name, values in runs.items()}
+    measurements = [measurement(name, median, "pgbench", minimum) for name, minimum in SHIPPED_TARGETS.items()]
+    cores = sum(idle.values())
+    measurements += [*limits["measurements"], bound("idle CPU", f"{cores:.2f} cores", "under 0.1", cores < 0.1)]
+    cpu = medians({name: spent[name if name == "pgbench" else (counts[0], name)] for name in runs})
+    return {"measurements": measurements, "medians": median, "runs": runs, "cpu": cpu, "settings": ours.settings, "by_units": by_units,
+            "idle_cores": idle, "limits": limits["details"]}
+
+
+def behavior_at_limits(ours, peak, mix_peak, args):
+    """Latency near the peak, a minute of overload, and the loss of a data center."""
+    paced = ours.transfers("transfers", 510, 2 * args.seconds, PACE * peak)
+    epochs, memory_before = ours.epochs(), ours.memory_mib()
+    overload = ours.transfers("transfers", 6000, 60, 2 * peak)
+    share, failovers = overload["credits_per_second"] / peak, ours.epochs() - epochs
+    progress(f"  paced {paced}\n  overload {overload}")
+    drill = ours.data_center_loss(mix_peak / 2)
+    return {"details": {"paced": paced, "overload": overload, "data_center_loss": drill}, "measurements": [
+        bound("at 70 % of the peak: p99 latency from request to credit", f"{paced['credit_p99_ms']:.0f} ms", "under 1 s", paced["credit_p99_ms"] < 1000),
+        bound("at twice the peak: completed work", f"{share:.0%}", "80 %", share > 0.8),
+        bound("at twice the peak: failovers", failovers, "0", failovers == 0),
+        bound("at twice the peak: memory without PostgreSQL", f"{memory_before:.0f} to {overload['peak_memory_mib']:.0f} MiB", "", None),
+        bound("data-center loss: failed requests of other units, through surviving gateways", drill["failed"], "0", drill["failed"] == 0),
+        bound("data-center loss: violations", drill["violations"], "0", drill["violations"] == 0),
+    ]}
+
+
+def bound(name, value, target, met):
+    """A measurement without a baseline."""
+    return {"name": name, "value": value, "baseline": None, "ratio": None, "target": target, "met": met}
+
+
+def medians(spent):
+    """Median CPU time by workload and component."""
+    return {name: {part: statistics.median(one[part] for one in each) for part in each[0]} for name, each in spent.items()}
 
 
 def rates(args):
@@ -114,9 +159,8 @@ def rates(args):
     median = {name: statistics.median(values) for name, values in runs.items()}
     measurements = [measurement(name, median, baseline, minimum) for name, _, _, baseline, minimum in KINDS]
     p99_ms = median["ms at 70 %"]
-    measurements.append({"name": "single transfers at 70 % of the peak, p99 latency", "value": f"{p99_ms} ms", "baseline": None,
-                    "ratio": None, "target": f"under {P99_MS_MAX} ms", "met": p99_ms < P99_MS_MAX})
-    cpu = {name: {part: statistics.median(one[part] for one in each) for part in each[0]} for name, each in spent.items()}
+    measurements.append(bound("single transfers at 70 % of the peak, p99 latency", f"{p99_ms} ms", f"under {P99_MS_MAX} ms", p99_ms < P99_MS_MAX))
+    cpu = medians(spent)
     return {"measurements": measurements, "medians": median, "runs": runs, "cpu": cpu, "settings": ours.settings}
 
 
@@ -124,7 +168,7 @@ def tpcb(peer, seconds, spent):
     """Returns the best TPC-B rate and records its CPU time."""
     found = []
     for clients in PGBENCH_CLIENTS:
-        with CpuTimer(peer.data, "/standby") as timer:
+        with CpuTimer(peer.data) as timer:
             done, rate = peer.tpcb(clients, seconds)
         found.append((rate, timer.each(done)))
     rate, each = max(found, key=lambda one: one[0])
@@ -155,99 +199,6 @@ def growth(args):
             progress(f"  {size}")
             sizes.append(size)
     return {"sizes": sizes}
-
-
-def units(args):
-    """One unit under load, then both at once."""
-    runs = {}
-    with Bank(second=True) as ours:
-        ours.seed(args.accounts)
-        for _ in range(args.rounds):
-            for name, kind, connections, _, _ in GROWTH:
-                one = ours.load(kind, connections, args.seconds)[0]["per_second"]
-                both = sum(ours.load_both(kind, connections // 2, args.seconds))
-                runs.setdefault(name, []).append((one, both))
-                progress(f"  {name}: one unit {one:.0f}/s, two {both:.0f}/s")
-    return {"rates": {name: [statistics.median(side) for side in zip(*pairs)] for name, pairs in runs.items()}}
-
-
-class Bank(Dujiang):
-    """A platform with one or two bank units, or with `example` the example's three. Only the first is loaded then."""
-
-    def __init__(self, second=False, buffers_mb=BUFFERS_MB, example=False):
-        super().__init__()
-        manifest = (HERE / "manifest.yaml").read_text().replace(f"buffers_mb: {BUFFERS_MB}", f"buffers_mb: {buffers_mb}")
-        if second:
-            manifest = manifest.replace("slots: [0-16383]", "slots: [0-8191]") + SECOND_UNIT
-        if not example:
-            self._manifest.write_text(manifest)
-        self._homes = ["chengdu-1", "chengdu-2"][: 1 + second]
-        self.settings = {}
-
-    def __enter__(self):
-        try:
-            self._start()
-        except BaseException:
-            self.__exit__()
-            raise
-        return self
-
-    def _start(self):
-        self.up()
-        self.wait_healthy()
-        conf = next(self.data.glob("dc/chengdu-1/units/*/conf/postgresql.conf")).read_text()
-        found = dict(re.findall(r"^(\w+) = '(.*)'$", conf, re.MULTILINE))
-        self.settings = {name: found[name] for name in SETTINGS}
-
-    def seed(self, accounts, settle=True):
-        """Seeds up to `accounts` accounts and stores their numbers."""
-        for home in self._homes:
-            directory = self.data / "dc" / home
-            command = [self.program.with_name("dujiang-bank"), "seed", "--accounts", str(accounts), "--secret", self.data / "secret",
-                       "--units", directory / "units.json", "--identity", directory / "identity" / "application-bank.pem"]
-            with open(self._numbers(home), "ab") as numbers:
-                subprocess.run(command, check=True, stdout=numbers)
-        if settle:
-            self._settle()
-        # Warm up past the full-page writes that follow a checkpoint.
-        self.load("bulk", 8, WARMING_S)
-
-    def _settle(self):
-        """Waits for autovacuum to finish with the seeded rows."""
-        deadline, idle_since = time.monotonic() + SETTLING_S_MAX, time.monotonic()
-        while time.monotonic() < min(idle_since + SETTLED_S, deadline):
-            if subprocess.run(["pgrep", "--full", "^postgres: .*autovacuum worker"], stdout=subprocess.DEVNULL, check=False).returncode == 0:
-                idle_since = time.monotonic()
-            time.sleep(0.2)
-
-    def _numbers(self, home):
-        return self.data.with_name(f"accounts-{home}")
-
-    def _saturate(self, home, kind, connections, seconds, *pace):
-        gateway = json.loads((self.data / "dc" / home / "units.json").read_text())["gateway"]
-        command = [self.program.with_name("dujiang-bank-tools"), "saturate", "--data", self.data, kind, gateway,
-                   self._numbers(home), connections, seconds, *pace]
-        return subprocess.Popen([str(word) for word in command], stdout=subprocess.PIPE, text=True)
-
-    def load(self, kind, connections, seconds, *pace):
-        """Loads the first unit. Returns the statistics and the CPU time per operation."""
-        with CpuTimer(self.data, "/chengdu-2/") as timer:
-            stats = result(self._saturate(self._homes[0], kind, connections, seconds, *pace))
-        return stats, timer.each(stats["done"])
-
-    def load_both(self, kind, connections, seconds):
-        """Rates of all units under load at the same time."""
-        clients = [self._saturate(home, kind, connections, seconds) for home in self._homes]
-        return [result(client)["per_second"] for client in clients]
-
-
-def result(client):
-    """The load generator's statistics, with the rate added."""
-    text, _ = client.communicate()
-    if client.returncode != 0:
-        raise RuntimeError("the load generator failed")
-    stats = json.loads(text)
-    return {**stats, "per_second": stats["done"] / stats["seconds"]}
 
 
 def machine():

@@ -9,7 +9,7 @@ import subprocess
 import time
 
 from dujiang import PROMETHEUS
-from ledger.run import Bank
+from ledger.bank import Bank
 
 ACCOUNTS, CONNECTIONS = 100_000, 256
 # Time for resumed collectors to catch up.

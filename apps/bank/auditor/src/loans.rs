@@ -194,13 +194,19 @@ impl<'b> LoanReplay<'b> {
         let mut draws: BTreeMap<Date, i128> = BTreeMap::new();
         for entry in entries {
             if entry.kind == Kind::Repayment {
-                *by_day.entry(entry.value_on).or_default().entry(&entry.code).or_default() += i128::from(entry.credit_minor);
+                *by_day.entry(entry.value_on).or_default().entry(&entry.code).or_default() +=
+                    i128::from(entry.credit_minor);
             } else if self.loan.revolving.is_some() && entry.code == self.account.principal {
                 *draws.entry(entry.booked_on).or_default() -= i128::from(entry.credit_minor);
             }
         }
-        if let Some((day, _)) = by_day.iter().find(|(day, _)| !(self.account.opened..=through).contains(day)) {
-            report.add("loan.not_due", &self.account.account, format!("a repayment has the value date {day}"));
+        if let Some((day, _)) = by_day.iter().find(|(day, _)| !(self.account.opened..=through).contains(day))
+        {
+            report.add(
+                "loan.not_due",
+                &self.account.account,
+                format!("a repayment has the value date {day}"),
+            );
         }
         let mut day = self.account.opened;
         loop {

@@ -69,7 +69,12 @@ impl Bank {
     /// Creates the application. It connects to nothing until a server runs it.
     pub fn new(config: BankConfig) -> Self {
         Self {
-            api: Arc::new(ApiState::new(config.identity, config.clearing, config.require_kyc, config.legacy_number_lengths)),
+            api: Arc::new(ApiState::new(
+                config.identity,
+                config.clearing,
+                config.require_kyc,
+                config.legacy_number_lengths,
+            )),
             cut_off: config.cut_off,
             end_of_day_metrics: Metrics::default(),
             migrations: config.first_day.map_or(MIGRATIONS, |day| schema::migrations(MIGRATIONS, day)),

@@ -131,7 +131,8 @@ async fn serve(args: Args) -> Result<(), Box<dyn std::error::Error>> {
         Options { listen: args.listen, units: args.units, secret: args.secret, identity: args.identity };
     let Args { cut_off, first_day, require_kyc, legacy_number_lengths, bank_code, bic, .. } = args;
     let identity = BankIdentity { code: bank_code, bic };
-    let bank = Bank::new(BankConfig { cut_off, first_day, identity, clearing, require_kyc, legacy_number_lengths });
+    let bank =
+        Bank::new(BankConfig { cut_off, first_day, identity, clearing, require_kyc, legacy_number_lengths });
     let server = Server::bind(bank, &options).await?;
     tracing::info!(address = %server.address(), "listening");
     server

@@ -239,7 +239,10 @@ fn describe(report: &Report) -> String {
              {unknown_done} unknown and posted, {unknown_not_done} unknown and absent, {lost} lost according to loss manifests"
         ));
     }
-    lines.extend((report.backlog > 0).then(|| format!("backlog: {} recent payments are still in transit", report.backlog)));
+    lines.extend(
+        (report.backlog > 0)
+            .then(|| format!("backlog: {} recent payments are still in transit", report.backlog)),
+    );
     lines.extend(report.violations.iter().map(ToString::to_string));
     lines.extend(
         report.is_clean().then(|| format!("all invariants hold (settled after {:.1} s)", report.settled_s)),

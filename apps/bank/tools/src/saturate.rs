@@ -4,13 +4,14 @@ use std::cell::RefCell;
 use std::error::Error;
 use std::fmt::Write as _;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::ops::Range;
 use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use dujiang_drill::Failure;
 use dujiang_drill::environment::{Credentials, Environment};
 use dujiang_drill::summary::{Latency, LatencyHistogram};
+use jiff::Timestamp;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
@@ -31,15 +32,17 @@ const FUNDS_MINOR: i64 = 100_000_000_000_000;
 pub struct Args {
     /// The workload
     kind: Kind,
-    /// URL of a gateway
-    url: String,
-    /// File with one account number per line, as printed by `dujiang-bank seed`
-    accounts: PathBuf,
+    /// Gateway URLs, comma-separated, one for each file of accounts
+    urls: String,
+    /// Files of one unit's account numbers each, comma-separated, as printed by `dujiang-bank seed`. A connection's payers are from one
+    /// file, and its payees from all
+    accounts: String,
     /// Concurrent connections
     connections: u32,
     /// Duration
     seconds: f64,
-    /// Requests per second; latency then counts from each request's scheduled time [default: unlimited]
+    /// Requests per second; latency then counts from each request's scheduled time, which is also a transfer's text, in Unix
+    /// microseconds [default: unlimited]
     rate: Option<f64>,
 }
 
@@ -71,6 +74,10 @@ struct Target {
     address: SocketAddr,
     tls: bool,
     credentials: Credentials,
+    /// The accounts of all units.
+    accounts: Rc<[String]>,
+    /// Indexes of the accounts that send through this gateway.
+    payers: Range<usize>,
 }
 
 /// Concurrency, pacing and duration.
@@ -91,38 +98,26 @@ pub async fn run(args: &Args, environment: &Environment) -> Result<Value, Failur
 
 async fn saturate(args: &Args, credentials: Credentials) -> Result<Value, Box<dyn Error>> {
     let Args { kind, connections, .. } = *args;
-    let (scheme, address) = args.url.split_once("://").ok_or("the URL has no scheme")?;
-    let target = Target { address: address.parse()?, tls: scheme == "https", credentials };
+    let targets = targets(args, &credentials)?;
     let interval =
         args.rate.map(|rate| Duration::try_from_secs_f64(f64::from(connections) / rate)).transpose()?;
     let schedule = Schedule { connections, interval, seconds: Duration::try_from_secs_f64(args.seconds)? };
-    let accounts: Rc<[String]> =
-        std::fs::read_to_string(&args.accounts)?.lines().map(str::to_owned).collect();
-    if accounts.len() < 2 {
-        return Err("a transfer needs two accounts".into());
-    }
     let counts = Rc::new(RefCell::new(Stats::default()));
     if matches!(kind, Kind::Hot | Kind::HotBulk) {
         let deposit = format!(r#"{{"amount":{{"minor":{FUNDS_MINOR},"currency":"CNY"}}}}"#);
-        let path = format!("/v1/accounts/{}/deposits", accounts[0]);
-        if Connection::connect(&target).await?.send("POST", &path, &deposit).await? != 201 {
+        let path = format!("/v1/accounts/{}/deposits", targets[0].accounts[0]);
+        if Connection::connect(&targets[0]).await?.send("POST", &path, &deposit).await? != 201 {
             return Err("the deposit to the hot account failed".into());
         }
     }
     let local = LocalSet::new();
     let started_at = Instant::now();
     let clients: Vec<_> = (0..schedule.connections)
-        .map(|nth| {
+        .zip(targets.iter().cycle())
+        .map(|(nth, target)| {
             // Stagger the connections evenly over one interval.
             let first = schedule.interval.unwrap_or_default() * nth / schedule.connections;
-            local.spawn_local(client(
-                kind,
-                target.clone(),
-                Rc::clone(&accounts),
-                started_at + first,
-                schedule,
-                Rc::clone(&counts),
-            ))
+            local.spawn_local(client(kind, target.clone(), started_at + first, schedule, Rc::clone(&counts)))
         })
         .collect();
     for client in clients {
@@ -136,10 +131,32 @@ async fn saturate(args: &Args, credentials: Credentials) -> Result<Value, Box<dy
     )
 }
 
+fn targets(args: &Args, credentials: &Credentials) -> Result<Vec<Target>, Box<dyn Error>> {
+    let (mut accounts, mut ranges) = (Vec::new(), Vec::new());
+    for file in args.accounts.split(',') {
+        let start = accounts.len();
+        accounts.extend(std::fs::read_to_string(file)?.lines().map(str::to_owned));
+        if accounts.len() < start + 2 {
+            return Err(format!("{file} has fewer than two accounts").into());
+        }
+        // The first account is the hot one.
+        ranges.push(start.max(1)..accounts.len());
+    }
+    if args.urls.split(',').count() != ranges.len() {
+        return Err("give one URL for each file of accounts".into());
+    }
+    let accounts: Rc<[String]> = accounts.into();
+    let target = |(url, payers): (&str, _)| {
+        let (scheme, address) = url.split_once("://").ok_or("the URL has no scheme")?;
+        let (credentials, accounts) = (credentials.clone(), Rc::clone(&accounts));
+        Ok(Target { address: address.parse()?, tls: scheme == "https", credentials, accounts, payers })
+    };
+    args.urls.split(',').zip(ranges).map(target).collect()
+}
+
 async fn client(
     kind: Kind,
     target: Target,
-    accounts: Rc<[String]>,
     first: Instant,
     schedule: Schedule,
     totals: Rc<RefCell<Stats>>,
@@ -154,16 +171,21 @@ async fn client(
             Some(_) => tokio::time::sleep_until(due.into()).await,
             None => due = Instant::now(),
         }
-        let (from, to) = pair(kind, &accounts, &mut random);
+        let (from, to) = pair(kind, &target, &mut random);
         body.clear();
         let (method, path) = match kind {
             Kind::Reads => ("GET", format!("/v1/accounts/{from}")),
             Kind::Transfers | Kind::Hot => {
-                let _ = write!(body, r#"{{"to":"{to}","amount":{{"minor":1,"currency":"CNY"}}}}"#);
+                let _ = write!(body, r#"{{"to":"{to}","amount":{{"minor":1,"currency":"CNY"}}"#);
+                if schedule.interval.is_some() {
+                    let _ =
+                        write!(body, r#","text":"{}""#, (Timestamp::now() - due.elapsed()).as_microsecond());
+                }
+                body.push('}');
                 ("POST", format!("/v1/accounts/{from}/transfers"))
             }
             Kind::Bulk | Kind::HotBulk => {
-                bulk_body(kind, &accounts, &mut random, &mut body);
+                bulk_body(kind, &target, &mut random, &mut body);
                 ("POST", format!("/v1/accounts/{from}/bulk-transfers"))
             }
         };
@@ -185,21 +207,21 @@ async fn client(
     Ok(())
 }
 
-fn pair<'a>(kind: Kind, accounts: &'a [String], random: &mut StdRng) -> (&'a str, &'a str) {
-    let first = random.random_range(1..accounts.len());
+fn pair<'a>(kind: Kind, target: &'a Target, random: &mut StdRng) -> (&'a str, &'a str) {
+    let (accounts, first) = (&target.accounts, random.random_range(target.payers.clone()));
     let second = match kind {
         Kind::Hot | Kind::HotBulk => 0,
         _ => (first + random.random_range(1..accounts.len())) % accounts.len(),
     };
     // The hot account is both payer and payee.
-    let swapped = kind == Kind::HotBulk || random.random();
+    let swapped = kind == Kind::HotBulk || (kind == Kind::Hot && random.random());
     if swapped { (&accounts[second], &accounts[first]) } else { (&accounts[first], &accounts[second]) }
 }
 
-fn bulk_body(kind: Kind, accounts: &[String], random: &mut StdRng, body: &mut String) {
+fn bulk_body(kind: Kind, target: &Target, random: &mut StdRng, body: &mut String) {
     body.push_str(r#"{"transfers":["#);
     for index in 0..BULK {
-        let (from, to) = pair(kind, accounts, random);
+        let (from, to) = pair(kind, target, random);
         let comma = if index == 0 { "" } else { "," };
         let key = Uuid::from_u128(random.random());
         let _ = write!(

@@ -44,10 +44,13 @@ impl Admission {
     pub(crate) fn admit(&self, now: Instant) -> Option<Permit> {
         let state = &mut *lock(&self.0);
         if let Some(window) = state.window.take_if(|window| now - window.start >= WINDOW) {
-            let capacity = u128::from(window.completed) * LATENCY_TARGET.as_micros() / (now - window.start).as_micros();
+            let capacity =
+                u128::from(window.completed) * LATENCY_TARGET.as_micros() / (now - window.start).as_micros();
             let capacity = u64::try_from(capacity).unwrap_or(u64::MAX).max(LIMIT_MIN);
-            let is_saturated = window.completed > 0 && (window.has_rejected || window.lowest_in_flight > capacity);
-            state.saturated_windows = if is_saturated { state.saturated_windows.saturating_add(1) } else { 0 };
+            let is_saturated =
+                window.completed > 0 && (window.has_rejected || window.lowest_in_flight > capacity);
+            state.saturated_windows =
+                if is_saturated { state.saturated_windows.saturating_add(1) } else { 0 };
             state.limit = (state.saturated_windows >= WINDOWS_BEFORE_LIMIT).then_some(capacity);
         }
         let new = Window { start: now, completed: 0, lowest_in_flight: state.in_flight, has_rejected: false };

@@ -109,7 +109,8 @@ pub(crate) async fn enter(
         let detail = "the unit is at its capacity; retry later with the same key";
         Rejection(Problem::new(Code::RateLimited, detail).with_retry_after(1))
     };
-    let _permit = if is_internal { None } else { Some(unit.admission.admit(Instant::now()).ok_or_else(overloaded)?) };
+    let _permit =
+        if is_internal { None } else { Some(unit.admission.admit(Instant::now()).ok_or_else(overloaded)?) };
     let log = tracing::info_span!("request", trace = trace(request.headers()), unit = %unit.name());
     let context = state.context(unit, Epoch(epoch));
     let mut key_scope = None;
@@ -237,11 +238,14 @@ impl UnitContext {
     /// Delivers a message at once, without the outbox, and returns its outcome. It takes effect even if the caller's transaction
     /// does not commit, and possibly even if this fails, so it must be harmless by itself, like a reservation.
     pub async fn call(&self, message: &Message) -> Result<MessageOutcome, Failure> {
-        let gateway = self.gateway.as_ref().ok_or_else(|| Failure::internal("only a server can call other units"))?;
+        let gateway =
+            self.gateway.as_ref().ok_or_else(|| Failure::internal("only a server can call other units"))?;
         let body = serde_json::to_string(message).map_err(|error| Failure::internal(error.to_string()))?;
         let response = post(gateway, &self.units, message, body, Trace::current());
         let outcome = tokio::time::timeout(CALL_TIMEOUT, response).await.ok().and_then(Result::ok);
-        outcome.ok_or_else(|| Failure::not_executed(Code::Overloaded, "another unit that the request needs is unavailable"))
+        outcome.ok_or_else(|| {
+            Failure::not_executed(Code::Overloaded, "another unit that the request needs is unavailable")
+        })
     }
 
     pub(crate) fn count_unknown<T>(&self, result: Result<T, Failure>) -> Result<T, Failure> {

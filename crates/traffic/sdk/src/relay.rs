@@ -150,7 +150,8 @@ impl<A: Application> Relay<A> {
         let parent = spans.first().map(|(span, _)| span.context);
         let attempt = if lane.is_batched {
             let body = format!("[{}]", batch.iter().map(|it| it.body.as_str()).collect::<Vec<_>>().join(","));
-            post::<Vec<Option<MessageOutcome>>>(&self.http, &self.units, &batch[0].message, body, parent).await
+            post::<Vec<Option<MessageOutcome>>>(&self.http, &self.units, &batch[0].message, body, parent)
+                .await
         } else {
             post(&self.http, &self.units, &batch[0].message, batch[0].body.clone(), parent)
                 .await
@@ -221,7 +222,6 @@ impl<A: Application> Relay<A> {
             tracing::debug!(%error, "messages not postponed");
         }
     }
-
 }
 
 struct Claim;

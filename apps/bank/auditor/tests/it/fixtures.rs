@@ -28,7 +28,12 @@ pub(crate) fn savings() -> Product {
         tax: Some(RateRef::Fixed("20%".into())),
         overdraft: None,
     };
-    Product::Deposit(Deposit { carried_minor: 0, overdraft_accrued: "113203".into(), accrued: "223101".into(), terms })
+    Product::Deposit(Deposit {
+        carried_minor: 0,
+        overdraft_accrued: "113203".into(),
+        accrued: "223101".into(),
+        terms,
+    })
 }
 
 /// 1,000 yuan for a month of 30 days at 12 %: 10 yuan of interest.

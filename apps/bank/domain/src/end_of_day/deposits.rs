@@ -308,7 +308,11 @@ impl DepositRow<'_> {
         }
         post(PostingKind::InterestTax, 0, withheld);
         let (own, owed) = (Leg::of(&self.account_ref), money(settled.overdraft_minor));
-        post(PostingKind::Interest, 1, ledger.lines(Event::OverdraftInterestSettled, Leg::of(to), own, owed)?);
+        post(
+            PostingKind::Interest,
+            1,
+            ledger.lines(Event::OverdraftInterestSettled, Leg::of(to), own, owed)?,
+        );
         Ok(postings)
     }
 }
@@ -325,7 +329,8 @@ impl Totals {
 
     fn plus(self, settled: &SettledInterest) -> Result<Self, ProcessingError> {
         let SettledInterest { interest, tax, overdraft, .. } = settled;
-        let other = Self { interest_minor: interest.minor, tax_minor: tax.minor, overdraft_minor: overdraft.minor };
+        let other =
+            Self { interest_minor: interest.minor, tax_minor: tax.minor, overdraft_minor: overdraft.minor };
         self.combine(other, i64::checked_add)
     }
 
@@ -335,7 +340,10 @@ impl Totals {
     }
 
     fn net(self) -> Result<i64, ProcessingError> {
-        let net = self.interest_minor.checked_sub(self.tax_minor).and_then(|it| it.checked_sub(self.overdraft_minor));
+        let net = self
+            .interest_minor
+            .checked_sub(self.tax_minor)
+            .and_then(|it| it.checked_sub(self.overdraft_minor));
         net.ok_or(ProcessingError::OutOfRange)
     }
 }

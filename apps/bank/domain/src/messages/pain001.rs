@@ -5,16 +5,15 @@ use jiff::civil::Date;
 use crate::messages::DateWindow;
 use crate::messages::common::{
     ACCOUNT, AGENT, AMOUNT, Account, Agent, BEARER, CODED, COUNT, ChargeBearer, CodeChoice, DATE, DATE_TIME,
-    ElementBuilder, ID, PARTY, PAYMENT_TYPE, Party, PaymentType, REMITTANCE, SUM, optional_text,
-    parse_document, Remittance, required, required_date_time, required_money, required_text,
-    write_document,
+    ElementBuilder, ID, PARTY, PAYMENT_TYPE, Party, PaymentType, REMITTANCE, Remittance, SUM, optional_text,
+    parse_document, required, required_date_time, required_money, required_text, write_document,
 };
 use crate::messages::date_time::{IsoDateTime, parse_date};
 use crate::messages::error::{MessageError, MessageErrorCode, MessageErrors, Scope};
 use crate::messages::schema::{
     Content, ElementDecl, Validation, Value, check, ignored, one, one_or_more, optional, unsupported, value,
 };
-use crate::messages::totals::{SeenIds, Totals, sum, require_elements, validate_agents};
+use crate::messages::totals::{SeenIds, Totals, require_elements, sum, validate_agents};
 use crate::messages::value::ExactDecimal;
 use crate::messages::xml::Element;
 use crate::money::Money;
@@ -30,11 +29,8 @@ const NAME_2009: &str = "pain.001.001.03";
 /// The message's schema.
 pub const SCHEMA: ElementDecl = one("Document", Content::Sequence(&[one("CstmrCdtTrfInitn", INITIATION)]));
 
-const INITIATION: Content = Content::Sequence(&[
-    one("GrpHdr", HEADER),
-    one_or_more("PmtInf", INSTRUCTION),
-    ignored("SplmtryData"),
-]);
+const INITIATION: Content =
+    Content::Sequence(&[one("GrpHdr", HEADER), one_or_more("PmtInf", INSTRUCTION), ignored("SplmtryData")]);
 
 /// `GroupHeader85`.
 const HEADER: Content = Content::Sequence(&[
@@ -294,7 +290,11 @@ fn validate(body: &Element, window: Option<DateWindow>, validation: &mut Validat
     }
 }
 
-fn initiation(body: &Element, name: &'static str, validation: &mut Validation) -> Result<Initiation, MessageError> {
+fn initiation(
+    body: &Element,
+    name: &'static str,
+    validation: &mut Validation,
+) -> Result<Initiation, MessageError> {
     let header = required(body, "GrpHdr")?;
     let (mut instructions, mut rejected) = (Vec::new(), Vec::new());
     for (n, batch) in body.children_named("PmtInf").enumerate() {

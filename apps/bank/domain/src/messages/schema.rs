@@ -187,7 +187,9 @@ impl<'a> Validator<'a> {
         if let Some(name) = element.unknown_attributes.first() {
             self.report(MessageErrorCode::AttributeUnknown, format!("attribute {}", quote(name)));
         }
-        if element.currency.is_some() && !matches!(content, Content::Amount { .. } | Content::Ignored | Content::Unsupported) {
+        if element.currency.is_some()
+            && !matches!(content, Content::Amount { .. } | Content::Ignored | Content::Unsupported)
+        {
             self.report(MessageErrorCode::AttributeUnknown, "attribute \"Ccy\"".into());
         }
         match content {

@@ -134,7 +134,8 @@ fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, MessageErrors> {
     let declared = || {
         let head = String::from_utf8_lossy(&bytes[..bytes.len().min(DECLARATION_BYTES_MAX)]);
         let declaration = head.strip_prefix("<?xml").and_then(|rest| rest.split("?>").next());
-        let Some(label) = declaration.and_then(|it| it.split_once("encoding")?.1.split(['"', '\'']).nth(1)) else {
+        let Some(label) = declaration.and_then(|it| it.split_once("encoding")?.1.split(['"', '\'']).nth(1))
+        else {
             return Ok(UTF_8);
         };
         // A declaration that is readable as ASCII is not in UTF-16, whatever it states.

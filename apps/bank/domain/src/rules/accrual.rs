@@ -68,7 +68,15 @@ pub struct SettledInterest {
 impl Accrual {
     /// Starts an empty accrual; `on` is the first interest-bearing day.
     pub fn start(on: Date, currency: Currency) -> Self {
-        Self { currency, from: on, until: on, exact: Interest::ZERO, overdraft: Interest::ZERO, minor_days: Vec::new(), booked_minor: 0 }
+        Self {
+            currency,
+            from: on,
+            until: on,
+            exact: Interest::ZERO,
+            overdraft: Interest::ZERO,
+            minor_days: Vec::new(),
+            booked_minor: 0,
+        }
     }
 
     /// Starts an account's first accrual.

@@ -88,10 +88,21 @@ impl Access {
     }
 
     /// The access of an earlier request's principal. It has no scope and no path, so it can only submit instructions.
-    pub(super) fn of_stored_claims(state: &Arc<ApiState>, context: &UnitContext, claims: serde_json::Value) -> Result<Self, Failure> {
+    pub(super) fn of_stored_claims(
+        state: &Arc<ApiState>,
+        context: &UnitContext,
+        claims: serde_json::Value,
+    ) -> Result<Self, Failure> {
         let claims = serde_json::from_value(claims).map_err(|error| internal_error(&error))?;
-        let (principal, routing) = (Principal::new(Arc::new(claims)).map_err(Failure::Rejected)?, Routing::new(context.clone()));
-        Ok(Self { state: Arc::clone(state), context: context.clone(), routing, principal, uri: Uri::default() })
+        let (principal, routing) =
+            (Principal::new(Arc::new(claims)).map_err(Failure::Rejected)?, Routing::new(context.clone()));
+        Ok(Self {
+            state: Arc::clone(state),
+            context: context.clone(),
+            routing,
+            principal,
+            uri: Uri::default(),
+        })
     }
 
     /// The most instructions that [`Self::submit_all`] should get at once.

@@ -139,7 +139,9 @@ fn details(row: &Row, kind: PostingKind) -> Result<Details, Failure> {
     let (own, to) = ((text("holder")?, text("account")?), text("to_account")?);
     let (debtor, creditor) = match stated.debtor_account.or(text("debtor_account")?) {
         Some(from) => ((stated.debtor.or(text("debtor")?), Some(from)), own),
-        None if to.is_some() => (own, (text("creditor")?.or(stated.creditor), text("creditor_account")?.or(to))),
+        None if to.is_some() => {
+            (own, (text("creditor")?.or(stated.creditor), text("creditor_account")?.or(to)))
+        }
         None => Default::default(),
     };
     let return_reason = match kind {
@@ -207,7 +209,8 @@ pub(super) async fn get_statement(
 ) -> Result<Xml, Rejection> {
     let account = input::routed_account(&access, &account)?;
     let day = input::day(&day)?;
-    let statement = Statement { servicer: state.identity.agent(), ..access.read(&GetStatement { account, day }).await? };
+    let statement =
+        Statement { servicer: state.identity.agent(), ..access.read(&GetStatement { account, day }).await? };
     let write = move || {
         let stamp = message_header();
         camt053::write(&Statements {

@@ -81,7 +81,10 @@ pub(super) async fn initiate(
         let outcome = |instruction: &Instruction, _: &Transfer| {
             let day = instruction.execution.day();
             if day > due_through {
-                return future.next().and_then(|(_, it)| it.err()).map_or_else(|| scheduled(day), |it| payment_status(Err(it)));
+                return future
+                    .next()
+                    .and_then(|(_, it)| it.err())
+                    .map_or_else(|| scheduled(day), |it| payment_status(Err(it)));
             }
             match responses.next().unwrap_or_else(missing) {
                 Ok(Submission::Decided(response)) => payment_status(Ok(response)),
@@ -129,7 +132,10 @@ async fn parse_file(
         Err(faults) => return Ok((bytes, Err(faults))),
     };
     let digest = Sha256::digest(&bytes);
-    match access.annotate(&RegisterFile { account, message_id: &message_id, digest: &digest, earliest }).await? {
+    match access
+        .annotate(&RegisterFile { account, message_id: &message_id, digest: &digest, earliest })
+        .await?
+    {
         Ok(FileDates { window, due_through }) => {
             let (bytes, file) = read(bytes, window).await?;
             Ok((bytes, file.map(|file| (file, due_through))))
@@ -166,7 +172,10 @@ fn positions(instruction: &Instruction) -> impl Iterator<Item = usize> {
 
 fn payer(state: &ApiState, access: &Access, instruction: &Instruction) -> Result<AccountNumber, Problem> {
     if state.identity.is(&instruction.debtor_agent) == Some(false) {
-        return Err(Problem::new(BankCode::DebtorBankInvalid, "DbtrAgt names another bank; send the file to that bank"));
+        return Err(Problem::new(
+            BankCode::DebtorBankInvalid,
+            "DbtrAgt names another bank; send the file to that bank",
+        ));
     }
     let payer = input::account(domestic_number(&instruction.debtor_account))?;
     access.require(payer.slot()).map_err(|_| {
@@ -194,14 +203,29 @@ fn to_instruction(
     let currency = transfer.amount.currency.code().to_owned();
     let amount = Amount { minor: transfer.amount.minor.into(), currency };
     let (text, account) = (narrative(&transfer.remittance), domestic_number(&transfer.creditor_account));
-    let (name, reference) = (one_line(transfer.creditor.name.as_deref().unwrap_or_default()), one_line(&transfer.end_to_end_id));
-    let is_elsewhere = |agent: &&Agent| state.identity.is(agent).map_or_else(|| !is_placeholder(agent), |is_own| !is_own);
+    let (name, reference) =
+        (one_line(transfer.creditor.name.as_deref().unwrap_or_default()), one_line(&transfer.end_to_end_id));
+    let is_elsewhere =
+        |agent: &&Agent| state.identity.is(agent).map_or_else(|| !is_placeholder(agent), |is_own| !is_own);
     let instruction = if let Some(agent) = transfer.creditor_agent.as_ref().filter(is_elsewhere) {
-        let unreachable = || Problem::new(BankCode::CreditorBankInvalid, "identify another bank in CdtrAgt by its CNAPS code");
-        let to = Payee::new(&agent.clearing.as_ref().ok_or_else(unreachable)?.member, account, &name, Some(&reference))?;
-        PostingInstruction::new(key, state.interbank_payment(payer, to)?, amount.check()?, input::text(&text)?)
+        let unreachable = || {
+            Problem::new(BankCode::CreditorBankInvalid, "identify another bank in CdtrAgt by its CNAPS code")
+        };
+        let to = Payee::new(
+            &agent.clearing.as_ref().ok_or_else(unreachable)?.member,
+            account,
+            &name,
+            Some(&reference),
+        )?;
+        PostingInstruction::new(
+            key,
+            state.interbank_payment(payer, to)?,
+            amount.check()?,
+            input::text(&text)?,
+        )
     } else {
-        TransferRequest { to: account.to_owned(), amount, text, value_day: None }.to_instruction(access, key, payer)?
+        TransferRequest { to: account.to_owned(), amount, text, value_day: None }
+            .to_instruction(access, key, payer)?
     };
     let (end_to_end_id, creditor, remittance) = (Some(reference), Some(name), transfer.remittance.clone());
     let details = PaymentDetails { end_to_end_id, creditor, remittance, ..PaymentDetails::default() };
@@ -210,7 +234,9 @@ fn to_instruction(
 
 /// True for the agent that software sends when it knows only the account.
 fn is_placeholder(agent: &Agent) -> bool {
-    agent.name.is_none() && agent.lei.is_none() && agent.other.as_ref().is_some_and(|it| it.id == "NOTPROVIDED")
+    agent.name.is_none()
+        && agent.lei.is_none()
+        && agent.other.as_ref().is_some_and(|it| it.id == "NOTPROVIDED")
 }
 
 #[cfg(test)]

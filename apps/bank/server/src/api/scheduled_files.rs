@@ -48,15 +48,19 @@ pub(crate) async fn run(unit: UnitContext, state: &Arc<ApiState>) {
 }
 
 async fn execute(unit: &UnitContext, state: &Arc<ApiState>, key: &FileKey, row: &Row) -> Result<(), Failure> {
-    let (FileDates { window, due_through }, due) = (FileDates::from_row(row)?, row.try_get::<_, Date>("due")?);
+    let (FileDates { window, due_through }, due) =
+        (FileDates::from_row(row)?, row.try_get::<_, Date>("due")?);
     let content: Vec<u8> = row.try_get("content")?;
     let file = state.xml.run(move || pain001::read(&content, window)).await?;
-    let file = file.map_err(|errors| Failure::internal(format!("a stored payment file is invalid: {errors}")))?;
+    let file =
+        file.map_err(|errors| Failure::internal(format!("a stored payment file is invalid: {errors}")))?;
     let access = Access::of_stored_claims(state, unit, row.try_get("sender")?)?;
     let orders = to_instructions(state, &access, &file).into_iter();
-    let orders: Vec<_> = orders.filter(|(day, _)| (due..=due_through).contains(day)).map(|(_, order)| order).collect();
+    let orders: Vec<_> =
+        orders.filter(|(day, _)| (due..=due_through).contains(day)).map(|(_, order)| order).collect();
     for chunk in orders.chunks(access.batch_max()) {
-        let (_, results) = submit_each(&access, chunk.to_vec()).await.map_err(|rejection| Failure::Rejected(rejection.0))?;
+        let (_, results) =
+            submit_each(&access, chunk.to_vec()).await.map_err(|rejection| Failure::Rejected(rejection.0))?;
         if let Some(problem) = results.into_iter().filter_map(Result::err).find(is_undecided) {
             return Err(Failure::Rejected(problem));
         }

@@ -45,7 +45,8 @@ pub(crate) fn one_line(text: &str) -> String {
 
 /// The beginning of the remittance information, as a narrative.
 pub(crate) fn narrative(remittance: &Remittance) -> String {
-    let parts: Vec<&str> = remittance.references.iter().chain(&remittance.lines).map(String::as_str).collect();
+    let parts: Vec<&str> =
+        remittance.references.iter().chain(&remittance.lines).map(String::as_str).collect();
     one_line(&parts.join(" ")).chars().take(NARRATIVE_CHARS_MAX).collect()
 }
 
@@ -76,7 +77,8 @@ impl BankIdentity {
 
     /// This bank in its own messages.
     pub(crate) fn agent(&self) -> Option<Agent> {
-        let agent = Agent { bic: self.bic.clone(), ..self.code.as_ref().map(Agent::cnaps).unwrap_or_default() };
+        let agent =
+            Agent { bic: self.bic.clone(), ..self.code.as_ref().map(Agent::cnaps).unwrap_or_default() };
         (!agent.is_anonymous()).then_some(agent)
     }
 }
@@ -95,8 +97,12 @@ mod tests {
         let bank = BankIdentity { code: Some("402651000017".into()), bic: Some("DUJGCNBD".into()) };
         let bic = |bic: &str| Agent { bic: Some(bic.into()), ..Agent::default() };
         let contradictory = Agent { bic: bank.bic.clone(), ..Agent::cnaps("102651000015") };
-        let agents = [bank.agent().unwrap(), bic("DUJGCNBD001"), bic("PCBCCNBJ"), contradictory, Agent::default()];
-        assert_eq!(agents.each_ref().map(|agent| bank.is(agent)), [Some(true), Some(true), Some(false), Some(false), None]);
+        let agents =
+            [bank.agent().unwrap(), bic("DUJGCNBD001"), bic("PCBCCNBJ"), contradictory, Agent::default()];
+        assert_eq!(
+            agents.each_ref().map(|agent| bank.is(agent)),
+            [Some(true), Some(true), Some(false), Some(false), None]
+        );
         assert!(agents.iter().all(|agent| BankIdentity::default().is(agent) != Some(true)));
     }
 }

@@ -117,7 +117,11 @@ fn refund(message: &Transfers, transfer: &Transfer, account: &str) -> Transfers 
         creditor_agent: transfer.debtor_agent.clone(),
         ..transfer.clone()
     };
-    Transfers { message_id: message_header().message_id, instructing_agent: None, ..with_transfers(message, vec![back]) }
+    Transfers {
+        message_id: message_header().message_id,
+        instructing_agent: None,
+        ..with_transfers(message, vec![back])
+    }
 }
 
 fn with_transfers(message: &Transfers, transfers: Vec<Transfer>) -> Transfers {
@@ -136,7 +140,10 @@ fn with_transfers(message: &Transfers, transfers: Vec<Transfer>) -> Transfers {
 fn outcome(transfer: &Transfer) -> Outcome {
     let to = transfer.creditor_account.id.number();
     if to.ends_with('5') && !to.starts_with(REFUND_PREFIX) {
-        Outcome { reasons: vec![Reason::new("AC04", "the account is closed")], ..Outcome::plain(Status::Rejected) }
+        Outcome {
+            reasons: vec![Reason::new("AC04", "the account is closed")],
+            ..Outcome::plain(Status::Rejected)
+        }
     } else {
         Outcome::plain(Status::Settled)
     }

@@ -182,7 +182,10 @@ impl Decisions {
                 from: draft.account.clone(),
                 amount: instruction.amount,
                 text: instruction.text.clone(),
-                details: PaymentDetails { debtor, ..instruction.details.as_deref().cloned().unwrap_or_default() },
+                details: PaymentDetails {
+                    debtor,
+                    ..instruction.details.as_deref().cloned().unwrap_or_default()
+                },
             };
             let payload = serde_json::to_value(credit).map_err(|error| internal_error(&error))?;
             self.outbox.add(draft.posting, to, CREDIT_MESSAGE, payload, instruction.trace)?;
@@ -246,7 +249,9 @@ fn build_posting(
         }
         InstructionKind::Transfer { from, to, same_unit } => {
             let (kind, state, legs) = if *same_unit {
-                accounts.get(*to)?.require_holder(instruction.details.as_ref().and_then(|it| it.creditor.as_deref()))?;
+                accounts
+                    .get(*to)?
+                    .require_holder(instruction.details.as_ref().and_then(|it| it.creditor.as_deref()))?;
                 let legs = accounts.transfer(*from, *to, amount)?;
                 (PostingKind::Transfer, PostingState::Completed, legs)
             } else {

@@ -97,7 +97,8 @@ impl StoredAccount {
                 balance: row.try_get("balance_minor")?,
                 accrued: optional("accrued_minor")?
                     .or(optional("imported_interest_minor")?)
-                    .unwrap_or_default() - overdraft,
+                    .unwrap_or_default()
+                    - overdraft,
                 adjustment: 0,
                 allowance: optional("allowance_minor")?.unwrap_or_default(),
             };

@@ -62,7 +62,9 @@ async fn round(unit: &UnitContext, config: &ClearingConfig, bank: &BankIdentity)
         config.system.send(name, message).await?;
     }
     for _ in 0..INBOUND_PER_ROUND {
-        let Some(inbound) = config.system.receive(name).await? else { return Ok(sent >= interbank_out::MESSAGE_PAYMENTS_MAX) };
+        let Some(inbound) = config.system.receive(name).await? else {
+            return Ok(sent >= interbank_out::MESSAGE_PAYMENTS_MAX);
+        };
         process(unit, config, bank, &inbound).await?;
         config.system.acknowledge(name, inbound.number).await?;
     }

@@ -20,9 +20,15 @@ pub(crate) struct ValueDatedBalances {
 
 impl ValueDatedBalances {
     /// Reads the balances from `since` on. The account must be locked, and have the balance `current`.
-    pub(crate) async fn read(tx: &Transaction, account: AccountNumber, current: i64, since: Date) -> Result<Self, Failure> {
+    pub(crate) async fn read(
+        tx: &Transaction,
+        account: AccountNumber,
+        current: i64,
+        since: Date,
+    ) -> Result<Self, Failure> {
         let rows = tx.query(MOVEMENTS, &[&account.to_string(), &since]).await?;
-        let movements = rows.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?))).collect::<Result<_, Failure>>()?;
+        let movements =
+            rows.iter().map(|row| Ok((row.try_get(0)?, row.try_get(1)?))).collect::<Result<_, Failure>>()?;
         Ok(Self { current, movements })
     }
 
@@ -55,6 +61,9 @@ mod tests {
         for (day, minor) in [(10, 100), (12, -80), (15, 30)] {
             balances.add(date(2026, 3, day), minor);
         }
-        assert_eq!([9, 10, 12, 14, 15].map(|day| balances.lowest_from(date(2026, 3, day))), [5, 25, 25, 25, 55]);
+        assert_eq!(
+            [9, 10, 12, 14, 15].map(|day| balances.lowest_from(date(2026, 3, day))),
+            [5, 25, 25, 25, 55]
+        );
     }
 }

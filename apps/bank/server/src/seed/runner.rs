@@ -24,8 +24,7 @@ use crate::operations::customers::claims::IdentityClaim;
 const CUSTOMERS: usize = 500;
 /// Customers whose identity claims are examined per transaction.
 const CLAIMS: usize = 2_000;
-const INSERT_CLAIMS: &str =
-    "INSERT INTO identity_claims (digest, customer) SELECT * FROM unnest($1::text[], $2::text[]) ON CONFLICT DO NOTHING";
+const INSERT_CLAIMS: &str = "INSERT INTO identity_claims (digest, customer) SELECT * FROM unnest($1::text[], $2::text[]) ON CONFLICT DO NOTHING";
 /// Concurrent transactions per unit: one works while the other waits for its commit.
 const LANES: usize = 2;
 /// Payments attempted per account after its opening deposit.
@@ -83,7 +82,8 @@ impl TransactionBody for SeedClaims<'_> {
     async fn run(&self, tx: &Transaction) -> Result<(), Failure> {
         let (mut digests, mut customers) = (Vec::new(), Vec::new());
         for customer in &self.1 {
-            let claim = IdentityClaim::new(&customer.row().map_err(Failure::Rejected)?.identity, &customer.id());
+            let claim =
+                IdentityClaim::new(&customer.row().map_err(Failure::Rejected)?.identity, &customer.id());
             if self.0.unit().owns(claim.slot()) {
                 digests.push(claim.digest);
                 customers.push(claim.customer);

@@ -368,7 +368,8 @@ struct Columns {
 impl Columns {
     fn add(&mut self, account: AccountNumber, state: &DepositState) -> Result<(), Failure> {
         let parts = state.accrual.parts();
-        let ((minor, atoms), (owed, owed_atoms)) = (interest_parts(parts.exact)?, interest_parts(parts.overdraft)?);
+        let ((minor, atoms), (owed, owed_atoms)) =
+            (interest_parts(parts.exact)?, interest_parts(parts.overdraft)?);
         self.exact_minor.push(minor);
         self.exact_atoms.push(atoms);
         let overdraft = [owed, owed_atoms, state.settled.overdraft_minor, state.booked_overdraft_minor];

@@ -92,7 +92,8 @@ async fn post_reversal(
     }
     let (posting, amount) = (Uuid::now_v7(), Money::new(first.try_get("total")?, currency));
     let draft = NewPosting::new(posting, PostingKind::Reversal, &own.to_string(), amount, text);
-    let (key, reverses, value_day) = (key.map(str::to_owned), Some(original), Some(first.try_get("value_day")?));
+    let (key, reverses, value_day) =
+        (key.map(str::to_owned), Some(original), Some(first.try_get("value_day")?));
     writer.post(tx, vec![NewPosting { key, reverses, value_day, legs, ..draft }]).await?;
     Ok(posting)
 }
@@ -109,7 +110,9 @@ pub(crate) async fn reverse(
     let (catalog, loan) = (Catalog::read(tx).await?, LockedLoan::lock(tx, loan).await?);
     let (row, name) = (&loan.row, loan.row.account_ref.account.to_string());
     if row.state.credit.is_some() {
-        return Err(not_reversible("a posting of a credit line cannot be reversed; draw or repay the amount"));
+        return Err(not_reversible(
+            "a posting of a credit line cannot be reversed; draw or repay the amount",
+        ));
     }
     let (reversed, kept): (Vec<_>, Vec<_>) =
         repayments(tx, &loan).await?.into_iter().partition(|(posting, _)| *posting == original);
@@ -117,7 +120,8 @@ pub(crate) async fn reverse(
         if !kept.is_empty() {
             return Err(not_reversible("the loan has repayments; reverse them first"));
         }
-        let accruals = row.final_accruals(loan.day, 0, accounting_rules()?).map_err(|error| internal_error(&error))?;
+        let accruals =
+            row.final_accruals(loan.day, 0, accounting_rules()?).map_err(|error| internal_error(&error))?;
         post_instruction(tx, &accruals, &[&row.account_ref], &format!("cancellation of loan {name}")).await?;
         let reversal = post_reversal(tx, &loan, original, (text, Some(key))).await?;
         return tx.query(CLOSE, &[&name]).await.map(|_| reversal);
@@ -128,8 +132,10 @@ pub(crate) async fn reverse(
         }
     }
     let kept: Vec<Repayment> = kept.into_iter().map(|(_, repayment)| repayment).collect();
-    let replayed =
-        row.state.replay(&row.agreement, &kept, |_| 0, &catalog.rates).map_err(|error| internal_error(&error))?;
+    let replayed = row
+        .state
+        .replay(&row.agreement, &kept, |_| 0, &catalog.rates)
+        .map_err(|error| internal_error(&error))?;
     let reversal = post_reversal(tx, &loan, original, (text, Some(key))).await?;
     loan.save(tx, replayed.state).await.map(|()| reversal)
 }
@@ -138,7 +144,8 @@ pub(crate) async fn reverse(
 /// penalty interest. Later repayments are reversed and collected again, which refunds the penalty that they paid.
 pub(crate) async fn recollect(tx: &Transaction, source: AccountNumber, since: Date) -> Result<(), Failure> {
     for found in tx.query(PENALIZED, &[&source.to_string()]).await? {
-        let (catalog, loan) = (Catalog::read(tx).await?, LockedLoan::lock(tx, parse_account_number(found.try_get(0)?)?).await?);
+        let (catalog, loan) =
+            (Catalog::read(tx).await?, LockedLoan::lock(tx, parse_account_number(found.try_get(0)?)?).await?);
         let (row, account) = (&loan.row, loan.source());
         let Ok(blocked) = account.blocked_minor(AccountAction::Debit) else { return Ok(()) };
         let reserved = account.held_minor.saturating_add(blocked.unwrap_or_default());
@@ -148,10 +155,13 @@ pub(crate) async fn recollect(tx: &Transaction, source: AccountNumber, since: Da
         for (_, it) in &later {
             balances.add(it.value_on, it.penalty_minor + it.interest_minor + it.principal_minor);
         }
-        let available = |day| if day < since { 0 } else { balances.lowest_from(day).saturating_sub(reserved) };
+        let available =
+            |day| if day < since { 0 } else { balances.lowest_from(day).saturating_sub(reserved) };
         let kept: Vec<Repayment> = kept.into_iter().map(|(_, repayment)| repayment).collect();
-        let replayed =
-            row.state.replay(&row.agreement, &kept, available, &catalog.rates).map_err(|error| internal_error(&error))?;
+        let replayed = row
+            .state
+            .replay(&row.agreement, &kept, available, &catalog.rates)
+            .map_err(|error| internal_error(&error))?;
         if !replayed.improves_on(&row.state) {
             continue;
         }
@@ -159,11 +169,18 @@ pub(crate) async fn recollect(tx: &Transaction, source: AccountNumber, since: Da
         for (posting, _) in later {
             post_reversal(tx, &loan, posting, (&text, None)).await?;
         }
-        let from = row.repaid_from.as_ref().ok_or_else(|| Failure::internal("a loan has no repayment account"))?;
+        let from =
+            row.repaid_from.as_ref().ok_or_else(|| Failure::internal("a loan has no repayment account"))?;
         let mut postings = Vec::with_capacity(replayed.collections.len());
         for (value_on, paid) in &replayed.collections {
-            let lines = row.repayment(from, paid, accounting_rules()?).map_err(|error| internal_error(&error))?;
-            let key = PostingKey { day: loan.day, kind: DomainKind::Repayment, account: row.account_ref.account, part: 0 };
+            let lines =
+                row.repayment(from, paid, accounting_rules()?).map_err(|error| internal_error(&error))?;
+            let key = PostingKey {
+                day: loan.day,
+                kind: DomainKind::Repayment,
+                account: row.account_ref.account,
+                part: 0,
+            };
             postings.push(Posting { key, booked_on: loan.day, value_on: *value_on, text: None, lines });
         }
         post_instruction(tx, &postings, &[&row.account_ref, from], &text).await?;

@@ -162,7 +162,13 @@ fn loan(row: &Row) -> Result<LoanRow, Failure> {
     let (currency, until) = (currency_of(row)?, row.try_get("until")?);
     let drawn = |minor| -> Result<RevolvingBalance, Failure> {
         let exact = interest(row, "exact_minor", "exact_atoms")?;
-        let parts = AccrualParts { from: row.try_get("period")?, until, exact, overdraft: Interest::ZERO, minor_days: Vec::new() };
+        let parts = AccrualParts {
+            from: row.try_get("period")?,
+            until,
+            exact,
+            overdraft: Interest::ZERO,
+            minor_days: Vec::new(),
+        };
         Ok(RevolvingBalance { minor, accrual: Accrual::from_parts(parts, currency) })
     };
     let credit = row.try_get::<_, Option<i64>>("drawn_minor")?.map(drawn).transpose()?;
@@ -253,7 +259,8 @@ pub(crate) async fn write_states(
 ) -> Result<(), Failure> {
     let Some(until) = states.first().map(|(_, state)| state.until) else { return Ok(()) };
     let account: Vec<String> = states.iter().map(|(account, _)| account.to_string()).collect();
-    let penalties = states.iter().map(|(_, state)| interest_parts(state.penalty)).collect::<Result<Vec<_>, _>>()?;
+    let penalties =
+        states.iter().map(|(_, state)| interest_parts(state.penalty)).collect::<Result<Vec<_>, _>>()?;
     let (penalty, atoms): (Vec<i64>, Vec<i64>) = penalties.into_iter().unzip();
     let column = |of: fn(&LoanState) -> i64| states.iter().map(|(_, state)| of(state)).collect::<Vec<i64>>();
     let class = states.iter().map(|(_, state)| enum_to_text(&state.class)).collect::<Result<Vec<_>, _>>()?;
@@ -294,7 +301,8 @@ pub(crate) async fn write_credit(
     let drawn: Vec<i64> = credits.iter().map(|(_, drawn)| drawn.minor).collect();
     let accruals: Vec<AccrualParts> = credits.iter().map(|(_, drawn)| drawn.accrual.parts()).collect();
     let period: Vec<Date> = accruals.iter().map(|accrual| accrual.from).collect();
-    let exact = accruals.iter().map(|accrual| interest_parts(accrual.exact)).collect::<Result<Vec<_>, _>>()?;
+    let exact =
+        accruals.iter().map(|accrual| interest_parts(accrual.exact)).collect::<Result<Vec<_>, _>>()?;
     let (minor, atoms): (Vec<i64>, Vec<i64>) = exact.into_iter().unzip();
     tx.query(UPSERT_CREDIT, &[&account, &drawn, &period, &minor, &atoms]).await.map(drop)
 }
@@ -343,7 +351,8 @@ impl InstalmentColumns {
         let number = |due: &InstalmentState| {
             i16::try_from(due.instalment.number).map_err(|_| Failure::internal("too many instalments"))
         };
-        let graces = dues.iter().map(|(_, due)| interest_parts(due.in_grace)).collect::<Result<Vec<_>, _>>()?;
+        let graces =
+            dues.iter().map(|(_, due)| interest_parts(due.in_grace)).collect::<Result<Vec<_>, _>>()?;
         let (grace, atoms) = graces.into_iter().unzip();
         Ok(Self {
             account: dues.iter().map(|(account, _)| account.to_string()).collect(),

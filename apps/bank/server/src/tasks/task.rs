@@ -50,20 +50,33 @@ pub(crate) enum Task {
     /// Cash withdrawal.
     Withdrawal { from: AccountNumber, amount: Money, text: String, value_day: Option<Date> },
     /// Transfer between accounts of this bank.
-    Transfer { from: AccountNumber, to: AccountNumber, amount: Money, text: String, value_day: Option<Date>,
+    Transfer {
+        from: AccountNumber,
+        to: AccountNumber,
+        amount: Money,
+        text: String,
+        value_day: Option<Date>,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         details: Option<Box<PaymentDetails>>,
-},
+    },
     /// A transfer to a legacy account or card number.
-    LegacyTransfer { from: AccountNumber, to: String, amount: Money, text: String,
+    LegacyTransfer {
+        from: AccountNumber,
+        to: String,
+        amount: Money,
+        text: String,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         details: Option<Box<PaymentDetails>>,
-},
+    },
     /// A payment to another bank.
-    Payment { from: AccountNumber, to: Payee, amount: Money, text: String,
+    Payment {
+        from: AccountNumber,
+        to: Payee,
+        amount: Money,
+        text: String,
         #[serde(default, skip_serializing_if = "Option::is_none")]
         details: Option<Box<PaymentDetails>>,
-},
+    },
     /// A time deposit is opened from a current account.
     TimeDeposit {
         from: AccountNumber,
@@ -148,14 +161,17 @@ pub(crate) enum Task {
 impl Task {
     /// The task that corresponds to a posting instruction.
     pub(crate) fn from_instruction(instruction: &PostingInstruction, value_day: Option<Date>) -> Self {
-        let (amount, text, details) = (instruction.amount, instruction.text.clone(), instruction.details.clone());
+        let (amount, text, details) =
+            (instruction.amount, instruction.text.clone(), instruction.details.clone());
         match instruction.kind.clone() {
             InstructionKind::Deposit { to } => Self::Deposit { to, amount, text, value_day },
             InstructionKind::Withdrawal { from } => Self::Withdrawal { from, amount, text, value_day },
             InstructionKind::Transfer { from, to, .. } => {
                 Self::Transfer { from, to, amount, text, value_day, details }
             }
-            InstructionKind::LegacyTransfer { from, to } => Self::LegacyTransfer { from, to, amount, text, details },
+            InstructionKind::LegacyTransfer { from, to } => {
+                Self::LegacyTransfer { from, to, amount, text, details }
+            }
             InstructionKind::Payment { from, to } => Self::Payment { from, to, amount, text, details },
         }
     }
@@ -281,6 +297,7 @@ impl Task {
     }
 
     /// Executes the task under an unused idempotency key.
+    #[expect(clippy::too_many_lines, reason = "one match arm per task")]
     pub(crate) async fn execute(
         &self,
         tx: &Transaction,
@@ -292,7 +309,11 @@ impl Task {
         let (unit, peers) = (context.unit(), || PeerUnits::of(context));
         let post = |kind, amount, text, value_day, details: &Option<_>| {
             let details = details.clone();
-            post(tx, PostingInstruction { details, ..PostingInstruction::new(key, kind, amount, text) }, value_day)
+            post(
+                tx,
+                PostingInstruction { details, ..PostingInstruction::new(key, kind, amount, text) },
+                value_day,
+            )
         };
         match self {
             &Self::Deposit { to, amount, ref text, value_day } => {
@@ -305,7 +326,8 @@ impl Task {
                 post(InstructionKind::transfer(unit, from, to), amount, text, value_day, details).await
             }
             &Self::LegacyTransfer { from, ref to, amount, ref text, ref details } => {
-                post(InstructionKind::LegacyTransfer { from, to: to.clone() }, amount, text, None, details).await
+                post(InstructionKind::LegacyTransfer { from, to: to.clone() }, amount, text, None, details)
+                    .await
             }
             &Self::Payment { from, ref to, amount, ref text, ref details } => {
                 post(InstructionKind::Payment { from, to: to.clone() }, amount, text, None, details).await

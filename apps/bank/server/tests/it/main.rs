@@ -20,6 +20,7 @@ mod messages;
 mod officers;
 mod openapi;
 mod parties;
+mod payment_details;
 mod random_workload;
 mod seed;
 mod states;

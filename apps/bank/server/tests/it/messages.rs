@@ -1,6 +1,6 @@
 //! End-to-end tests of ISO 20022 payment files, status reports and statements.
 
-use dujiang_bank_domain::messages::common::{Account, Agent, Party};
+use dujiang_bank_domain::messages::common::{Account, Agent, Party, Remittance};
 use dujiang_bank_domain::messages::pain001::{self, Execution, Initiation, Instruction, Transfer};
 use dujiang_bank_domain::messages::status::{self, Report, Status, TransferStatus};
 use dujiang_bank_domain::messages::{IsoDateTime, camt053};
@@ -25,11 +25,11 @@ pub(crate) fn transfer(number: usize, to: &str, minor: i64) -> Transfer {
         ultimate_debtor: None,
         intermediary: None,
         creditor_agent: Some(Agent::cnaps(BANK)),
-        creditor: Party::named("李冰"),
+        creditor: Party::named("Li Bing"),
         creditor_account: Account::proprietary(to),
         ultimate_creditor: None,
         purpose: None,
-        remittance: vec!["三月".into(), "salary".into()],
+        remittance: Remittance { lines: vec!["三月".into(), "salary".into()], references: Vec::new() },
     }
 }
 
@@ -51,6 +51,7 @@ pub(crate) fn instruction(id: &str, from: &str, day: Date, transfers: Vec<Transf
 
 pub(crate) fn file(number: &str, instructions: Vec<Instruction>) -> String {
     let message = Initiation {
+        name: pain001::NAME,
         message_id: number.into(),
         created: IsoDateTime::china(instructions[0].execution.day().at(9, 30, 0, 0)),
         initiating_party: Party::named("Weir Works"),
@@ -60,7 +61,7 @@ pub(crate) fn file(number: &str, instructions: Vec<Instruction>) -> String {
     String::from_utf8(pain001::write(&message).unwrap()).unwrap()
 }
 
-async fn submit(world: &World, account: &str, file: &str) -> Report {
+pub(crate) async fn submit(world: &World, account: &str, file: &str) -> Report {
     let path = format!("/v1/accounts/{account}/pain.001");
     let (status, response) = world.gateway.document(&path, Some(file.into())).await;
     assert_eq!(status, 200, "{}", String::from_utf8_lossy(&response));
@@ -128,7 +129,7 @@ async fn executes_payment_file_once() {
     assert_eq!(status_codes(&salaries.transfers), expected);
     assert_eq!(status_codes(&more.transfers), [(Status::Settled, "")]);
     assert_eq!(status_codes(&foreign.transfers), [(Status::Rejected, "NARR")]);
-    assert_eq!((late.status, early.status), (Some(Status::Rejected), Some(Status::Rejected)));
+    assert_eq!((late.status, early.status), (Some(Status::Rejected), Some(Status::Accepted)));
     assert_eq!((world.balance(&payer).await, world.balance(&local).await), (693, 157));
 
     // Resubmitting returns the original outcomes, even with more funds.
@@ -141,8 +142,9 @@ async fn executes_payment_file_once() {
         .await
         .unwrap();
     let retry = submit(&world, &payer, &file_1).await;
-    assert_eq!(retry.instructions, first.instructions, "on the next day, too");
-    assert_eq!(world.balance(&payer).await, 843);
+    assert_eq!(retry.instructions[..4], first.instructions[..4], "on the next day, too");
+    assert_eq!(status_codes(&retry.instructions[4].transfers), [(Status::Settled, "")], "now due");
+    assert_eq!(world.balance(&payer).await, 842);
     // A different file with the same `MsgId`.
     let forged = submit(&world, &payer, &file_1.replace("Weir Works", "Weir Work")).await;
     assert_eq!((forged.status, forged.instructions.len()), (Some(Status::Rejected), 0));

@@ -227,3 +227,16 @@ async fn companies_and_wards_require_representatives() {
     assert_eq!(related.body["relations"][0]["holder"], json!(guardian), "{related:?}");
     assert_eq!(post(&world, &child, "state", verify).await.text("state"), "active");
 }
+
+#[tokio::test]
+async fn identity_number_is_unique_across_units() {
+    let world = World::new(2).await;
+    let mut outcomes = Vec::new();
+    // Each unit is first for one number.
+    for (unit, number) in [(0, 0), (1, 0), (1, 1), (0, 1)] {
+        let customer =
+            world.get(&format!("/v1/accounts/{}", world.account(unit, 0, 0).await)).await.text("customer");
+        outcomes.push(post(&world, &customer, "documents", card(number)).await.status);
+    }
+    assert_eq!(outcomes, [201, 409, 201, 409]);
+}

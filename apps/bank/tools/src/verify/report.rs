@@ -101,7 +101,8 @@ pub(super) struct Violations {
 impl Violations {
     /// Counts a payment in transit as backlog if it is recent, and otherwise as a violation.
     pub(super) fn add_unsettled(&mut self, posting: Uuid, unit: &UnitId, message: String) {
-        let age = posting.get_timestamp().map(|sent| Timestamp::now().as_second() - sent.to_unix().0.cast_signed());
+        let age =
+            posting.get_timestamp().map(|sent| Timestamp::now().as_second() - sent.to_unix().0.cast_signed());
         if age.is_some_and(|age| age < BACKLOG_AGE_MAX_S) {
             self.backlog += 1;
         } else {
@@ -181,4 +182,24 @@ pub struct JournalReport {
     pub unknown_not_done: u64,
     /// Acknowledged transfers that the receiving unit or bank returned.
     pub returned: u64,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_recent_payment_in_transit_is_backlog() {
+        let (mut violations, unit) = (Violations::default(), UnitId::new("unit-1").unwrap());
+        for age_s in [0, 60, 600] {
+            let sent = uuid::Timestamp::from_unix_time(
+                Timestamp::now().as_second().cast_unsigned() - age_s,
+                0,
+                0,
+                0,
+            );
+            violations.add_unsettled(Uuid::new_v7(sent), &unit, String::new());
+        }
+        assert_eq!((violations.backlog, violations.count), (2, 1));
+    }
 }

@@ -50,8 +50,7 @@ pub(crate) async fn open_account(
     customer: &str,
     limit_minor: i64,
 ) -> Result<String, Failure> {
-    let request =
-        Request::OpenCustomer { customer: customer.to_owned(), name: CUSTOMER_NAME.to_owned() };
+    let request = Request::OpenCustomer { customer: customer.to_owned(), name: CUSTOMER_NAME.to_owned() };
     client.require(&format!("{customer}-open"), gateway_index, &request).await?;
     let request =
         Request::OpenAccount { customer: customer.to_owned(), currency: Currency::CNY, limit_minor };

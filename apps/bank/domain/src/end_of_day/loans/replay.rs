@@ -35,8 +35,12 @@ pub struct ReplayedLoan {
 impl ReplayedLoan {
     /// Whether the borrower owes less penalty interest than in `actual`, and has repaid at least as much.
     pub fn improves_on(&self, actual: &LoanState) -> bool {
-        let penalty = |state: &LoanState| state.penalty.atoms() + state.dues.iter().map(|due| due.in_grace.atoms()).sum::<i128>();
-        let repaid = |state: &LoanState| state.dues.iter().map(|due| due.principal_paid_minor + due.interest_paid_minor).sum::<i64>();
+        let penalty = |state: &LoanState| {
+            state.penalty.atoms() + state.dues.iter().map(|due| due.in_grace.atoms()).sum::<i128>()
+        };
+        let repaid = |state: &LoanState| {
+            state.dues.iter().map(|due| due.principal_paid_minor + due.interest_paid_minor).sum::<i64>()
+        };
         penalty(&self.state) < penalty(actual) && repaid(&self.state) >= repaid(actual)
     }
 }

@@ -5,8 +5,8 @@ use jiff::civil::Date;
 use super::summary::Summary;
 use super::{Balance, Details, Entry, NAMESPACE, SCHEMA, Statement, Statements, TransactionCode, path_of};
 use crate::messages::common::{
-    Account, Agent, CodeChoice, Party, missing_element, optional_date, optional_text, parse_document,
-    Remittance, required, required_date_time, required_money, required_text,
+    Account, Agent, CodeChoice, Party, Remittance, missing_element, optional_date, optional_text,
+    parse_document, required, required_date_time, required_money, required_text,
 };
 use crate::messages::error::{MessageError, MessageErrorCode, MessageErrors, Scope};
 use crate::messages::schema::check;
@@ -134,6 +134,10 @@ fn read_details(element: &Element) -> Result<Details, MessageError> {
         creditor_account: account("CdtrAcct")?,
         purpose: element.child("Purp").map(CodeChoice::read).transpose()?,
         remittance: Remittance::read(element),
-        return_reason: element.child("RtrInf").and_then(|it| it.child("Rsn")).map(CodeChoice::read).transpose()?,
+        return_reason: element
+            .child("RtrInf")
+            .and_then(|it| it.child("Rsn"))
+            .map(CodeChoice::read)
+            .transpose()?,
     })
 }

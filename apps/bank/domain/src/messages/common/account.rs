@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::{CODED, CodeChoice, ElementBuilder, ID, optional_text, required, required_text};
 use crate::messages::error::MessageError;
-use crate::messages::schema::{Content, Value, one, optional, text, ignored, value};
+use crate::messages::schema::{Content, Value, ignored, one, optional, text, value};
 use crate::messages::xml::Element;
 use crate::money::Currency;
 

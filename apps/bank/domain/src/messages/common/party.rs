@@ -4,7 +4,7 @@ use std::fmt;
 
 use super::{CODED, CodeChoice, ElementBuilder, ID, required_text};
 use crate::messages::error::MessageError;
-use crate::messages::schema::{Content, Value, one, optional, text, ignored, up_to, value, zero_or_more};
+use crate::messages::schema::{Content, Value, ignored, one, optional, text, up_to, value, zero_or_more};
 use crate::messages::xml::Element;
 
 /// `PartyIdentification135`.

@@ -43,11 +43,15 @@ impl Remittance {
             let reference = reference.filter(|it| Value::Text(REFERENCE_CHARS_MAX).check(it).is_ok());
             references.extend(reference.map(str::to_owned));
             let mut values = Vec::new();
-            for child in structured.children.iter().filter(|it| reference.is_none() || &*it.name != "CdtrRefInf") {
+            for child in
+                structured.children.iter().filter(|it| reference.is_none() || &*it.name != "CdtrRefInf")
+            {
                 collect_values(child, &mut values);
             }
             let text: Vec<char> = values.join(" ").chars().collect();
-            lines.extend(text.chunks(LINE_CHARS_MAX).map(String::from_iter).filter(|it| !it.trim().is_empty()));
+            lines.extend(
+                text.chunks(LINE_CHARS_MAX).map(String::from_iter).filter(|it| !it.trim().is_empty()),
+            );
         }
         Self { lines, references }
     }

@@ -4,9 +4,8 @@ use super::rules::validate;
 use super::{Charge, Method, NAMESPACE, Priority, RejectedTransfer, SCHEMA, Settlement, Transfer, Transfers};
 use crate::messages::DateWindow;
 use crate::messages::common::{
-    Account, Agent, ChargeBearer, CodeChoice, Party, PaymentType, optional_date, optional_money,
-    optional_text, parse_document, Remittance, required, required_date_time, required_money,
-    required_text,
+    Account, Agent, ChargeBearer, CodeChoice, Party, PaymentType, Remittance, optional_date, optional_money,
+    optional_text, parse_document, required, required_date_time, required_money, required_text,
 };
 use crate::messages::error::{MessageError, MessageErrors, Scope};
 use crate::messages::schema::{Validation, check};

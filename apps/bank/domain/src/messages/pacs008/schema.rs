@@ -5,17 +5,14 @@ use crate::messages::common::{
     REMITTANCE, SUM,
 };
 use crate::messages::schema::{
-    Content, ElementDecl, Value, one, one_or_more, optional, ignored, value, zero_or_more,
+    Content, ElementDecl, Value, ignored, one, one_or_more, optional, value, zero_or_more,
 };
 
 /// The message's schema.
 pub const SCHEMA: ElementDecl = one("Document", Content::Sequence(&[one("FIToFICstmrCdtTrf", TRANSFERS)]));
 
-const TRANSFERS: Content = Content::Sequence(&[
-    one("GrpHdr", HEADER),
-    one_or_more("CdtTrfTxInf", TRANSFER),
-    ignored("SplmtryData"),
-]);
+const TRANSFERS: Content =
+    Content::Sequence(&[one("GrpHdr", HEADER), one_or_more("CdtTrfTxInf", TRANSFER), ignored("SplmtryData")]);
 
 /// `GroupHeader93`.
 const HEADER: Content = Content::Sequence(&[

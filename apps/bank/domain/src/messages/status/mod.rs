@@ -194,7 +194,10 @@ impl OriginalMessage {
         let at = |name: &str| header.and_then(|header| header.text_at(&[name]));
         Self {
             message_id: at("MsgId").filter(|id| valid(id, Value::Text(35))).unwrap_or(UNKNOWN).to_owned(),
-            name: version.filter(|it| it.get(..8) == name.get(..8) && valid(it, Value::Text(35))).unwrap_or(name).to_owned(),
+            name: version
+                .filter(|it| it.get(..8) == name.get(..8) && valid(it, Value::Text(35)))
+                .unwrap_or(name)
+                .to_owned(),
             created: at("CreDtTm").and_then(|text| text.parse().ok()),
             transfers: at("NbOfTxs").filter(|n| valid(n, Value::Count)).and_then(|n| n.parse().ok()),
         }

@@ -3,9 +3,9 @@
 use dujiang_bank_domain::messages::camt053::{
     self, Balance, Details, Entry, Statement, Statements, TransactionCode,
 };
-use dujiang_bank_domain::messages::common::{Remittance, 
+use dujiang_bank_domain::messages::common::{
     Account, AccountId, Address, AddressLine, Agent, Branch, ChargeBearer, ClearingMember, CodeChoice,
-    OtherId, Party, PartyId, PaymentType,
+    OtherId, Party, PartyId, PaymentType, Remittance,
 };
 use dujiang_bank_domain::messages::{DateWindow, IsoDateTime, MessageErrorCode, pacs008, pain001, status};
 use dujiang_bank_domain::{Currency, Money};
@@ -196,7 +196,8 @@ fn initiation() -> BoxedStrategy<pain001::Initiation> {
     let instructions = proptest::collection::vec(instruction(), 1..3);
     (text(35), moment(), party(), instructions)
         .prop_map(|(message_id, created, initiating_party, instructions)| {
-            let mut message = pain001::Initiation { name: pain001::NAME,
+            let mut message = pain001::Initiation {
+                name: pain001::NAME,
                 message_id,
                 created,
                 initiating_party,
@@ -406,7 +407,8 @@ proptest! {
 #[test]
 fn writer_enforces_schema() {
     let created = IsoDateTime::china(date(2026, 11, 23).at(0, 0, 0, 0));
-    let message = pain001::Initiation { name: pain001::NAME,
+    let message = pain001::Initiation {
+        name: pain001::NAME,
         message_id: "x".repeat(36),
         created,
         initiating_party: Party::named("a"),
@@ -451,7 +453,8 @@ fn writer_enforces_cross_element_rules() {
     };
     let write = |batch: pain001::Instruction| {
         let created = IsoDateTime::china(date(2026, 11, 23).at(0, 0, 0, 0));
-        let message = pain001::Initiation { name: pain001::NAME,
+        let message = pain001::Initiation {
+            name: pain001::NAME,
             message_id: "1".into(),
             created,
             initiating_party: Party::named("a"),

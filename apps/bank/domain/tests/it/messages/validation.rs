@@ -180,7 +180,10 @@ fn reads_any_envelope_encoding_and_lexical_form() {
         ("08:15:00+", "08:15:00.000000000000+"),
         ("</Nm></InitgPty>", "</Nm><CtctDtls><Nm>出纳</Nm></CtctDtls></InitgPty>"),
         ("<RmtInf>", "<RgltryRptg><Dtls><Cd>1</Cd></Dtls></RgltryRptg><Tax/><RmtInf><Ustrd> </Ustrd>"),
-        ("</PmtInf>", "</PmtInf><SplmtryData><Envlp><x:A xmlns:x=\"urn:x\" b=\"c\"><Document/></x:A></Envlp></SplmtryData>"),
+        (
+            "</PmtInf>",
+            "</PmtInf><SplmtryData><Envlp><x:A xmlns:x=\"urn:x\" b=\"c\"><Document/></x:A></Envlp></SplmtryData>",
+        ),
     ] {
         assert_eq!(wages(from, to), expected, "{to}");
     }
@@ -195,10 +198,12 @@ fn reads_any_envelope_encoding_and_lexical_form() {
     for count in [0, 2] {
         assert!(pain001::read(enveloped(count).as_bytes(), terms()).is_err(), "{count} documents");
     }
-    let old = WAGES.replace(".001.09", ".001.03").replace("BICFI", "BIC").replace("<Dt>", "").replace("</Dt>", "");
+    let old =
+        WAGES.replace(".001.09", ".001.03").replace("BICFI", "BIC").replace("<Dt>", "").replace("</Dt>", "");
     let expected = pain001::Initiation { name: "pain.001.001.03", ..expected.unwrap() };
     assert_eq!(pain001::read(old.as_bytes(), terms()), Ok(expected));
-    let converted = cleared("<ChrgBr>SLEV", "<InstdAmt Ccy=\"USD\">14</InstdAmt><XchgRate>7.1</XchgRate><ChrgBr>SLEV");
+    let converted =
+        cleared("<ChrgBr>SLEV", "<InstdAmt Ccy=\"USD\">14</InstdAmt><XchgRate>7.1</XchgRate><ChrgBr>SLEV");
     assert!(converted.unwrap().rejected.is_empty());
 }
 
@@ -206,7 +211,8 @@ fn reads_any_envelope_encoding_and_lexical_form() {
 fn keeps_structured_remittance() {
     let structured = "</Ustrd><Strd><RfrdDocInf><Nb>F-7</Nb></RfrdDocInf><RfrdDocAmt><RmtdAmt Ccy=\"CNY\">1.50</RmtdAmt></RfrdDocAmt>\
         <CdtrRefInf><Ref>INV-1</Ref></CdtrRefInf></Strd>";
-    let remittance = wages("</Ustrd>", structured).unwrap().instructions.remove(0).transfers.remove(0).remittance;
+    let remittance =
+        wages("</Ustrd>", structured).unwrap().instructions.remove(0).transfers.remove(0).remittance;
     assert_eq!(remittance.lines, ["十一月工资 & 补贴", "F-7 1.50 CNY"]);
     assert_eq!(remittance.references, ["INV-1"]);
 }

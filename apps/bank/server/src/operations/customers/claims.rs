@@ -35,7 +35,10 @@ fn taken() -> Failure {
 
 impl IdentityClaim {
     pub(crate) fn new(identity: &str, customer: &str) -> Self {
-        Self { digest: Digest::from_bytes(Sha256::digest(identity).into()).to_string(), customer: customer.to_owned() }
+        Self {
+            digest: Digest::from_bytes(Sha256::digest(identity).into()).to_string(),
+            customer: customer.to_owned(),
+        }
     }
 
     pub(crate) fn slot(&self) -> dujiang_api::Slot {
@@ -47,9 +50,11 @@ impl IdentityClaim {
         if context.unit().owns(self.slot()) {
             return self.store(tx).await;
         }
-        let to = AccountNumber::new(self.slot(), 0).ok_or_else(|| Failure::internal("a slot has no account number"))?;
+        let to = AccountNumber::new(self.slot(), 0)
+            .ok_or_else(|| Failure::internal("a slot has no account number"))?;
         let payload = serde_json::to_value(self).map_err(|error| internal_error(&error))?;
-        let message = Message { id: Uuid::now_v7(), to: to.to_string(), kind: CLAIM_MESSAGE.to_owned(), payload };
+        let message =
+            Message { id: Uuid::now_v7(), to: to.to_string(), kind: CLAIM_MESSAGE.to_owned(), payload };
         match context.call(&message).await? {
             MessageOutcome::Applied => Ok(()),
             _ => Err(taken()),

@@ -22,7 +22,8 @@ use crate::common::input::plausible_date;
 use crate::common::rows::enum_to_text;
 
 const OWNER: &str = "SELECT customer FROM identities WHERE identity = $1";
-const INSERT_IDENTITY: &str = "INSERT INTO identities (identity, customer) VALUES ($1, $2) ON CONFLICT DO NOTHING";
+const INSERT_IDENTITY: &str =
+    "INSERT INTO identities (identity, customer) VALUES ($1, $2) ON CONFLICT DO NOTHING";
 const INSERT_DOCUMENT: &str = "
     INSERT INTO identity_documents (customer, document, details, valid_from, valid_until)
     SELECT $1::text, count(*) + 1, $2::jsonb, $3::date, $4::date FROM identity_documents WHERE customer = $1";

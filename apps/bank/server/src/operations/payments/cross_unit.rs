@@ -56,7 +56,11 @@ fn arrival(
     ];
     let draft =
         NewPosting::new(Uuid::now_v7(), PostingKind::TransferIn, &to.to_string(), amount, &credit.text);
-    let details = PaymentDetails { debtor_account: Some(credit.from.clone()), creditor: None, ..credit.details.clone() };
+    let details = PaymentDetails {
+        debtor_account: Some(credit.from.clone()),
+        creditor: None,
+        ..credit.details.clone()
+    };
     Ok(NewPosting { peer: Some(id), details: Some(Box::new(details)), legs, ..draft })
 }
 

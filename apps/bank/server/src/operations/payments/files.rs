@@ -36,7 +36,10 @@ impl FileDates {
     /// Decodes the columns `first_day`, `last_day` and `due_through`.
     pub(crate) fn from_row(row: &Row) -> Result<Self, Failure> {
         let (first, last): (Date, Date) = (row.try_get("first_day")?, row.try_get("last_day")?);
-        let window = DateWindow { business_day: first, days_ahead_max: (last - first).get_days() + DateWindow::DAYS_AHEAD };
+        let window = DateWindow {
+            business_day: first,
+            days_ahead_max: (last - first).get_days() + DateWindow::DAYS_AHEAD,
+        };
         Ok(Self { window, due_through: row.try_get("due_through")? })
     }
 }
@@ -57,7 +60,9 @@ impl TransactionBody for ScheduleFile<'_> {
         let account = self.account.to_string();
         tx.query(SCHEDULE, &[&account, &self.message_id, &self.content, &self.sender, &self.due]).await?;
         if tx.query_one(SCHEDULED, &[&account]).await?.try_get::<_, i64>(0)? > SCHEDULED_MAX {
-            let detail = format!("an account has at most {SCHEDULED_MAX} files with future-dated transfers; send this one later");
+            let detail = format!(
+                "an account has at most {SCHEDULED_MAX} files with future-dated transfers; send this one later"
+            );
             return Err(Failure::rejected(Code::Rejected, detail));
         }
         Ok(())

@@ -62,7 +62,11 @@ pub(crate) async fn credit_all(
     report.write_pacs002().map_err(unwritable)
 }
 
-async fn credit(unit: &UnitContext, bank: &BankIdentity, transfer: &Transfer) -> Result<PaymentStatus, Failure> {
+async fn credit(
+    unit: &UnitContext,
+    bank: &BankIdentity,
+    transfer: &Transfer,
+) -> Result<PaymentStatus, Failure> {
     let credit = match Credit::of(unit, bank, transfer) {
         Ok(credit) => credit,
         Err(problem) => return Ok(payment_status(Err(problem))),
@@ -105,7 +109,10 @@ impl<'a> Credit<'a> {
         }
         let to = input::account(domestic_number(&transfer.creditor_account))?;
         if !unit.unit().owns(to.slot()) {
-            return Err(Problem::new(Code::UnitMoved, format!("send the message to /v1/accounts/{to}/pacs.008 as well")));
+            return Err(Problem::new(
+                Code::UnitMoved,
+                format!("send the message to /v1/accounts/{to}/pacs.008 as well"),
+            ));
         }
         Ok(Self { payment, to, transfer })
     }
@@ -142,7 +149,10 @@ impl TransactionBody for Credit<'_> {
         account.require_currency(amount.currency).map_err(Failure::Rejected)?;
         let leg = account.credit(amount.minor).map_err(Failure::Rejected)?;
         let text = narrative(&self.transfer.remittance);
-        let details = Some(Box::new(PaymentDetails { remittance: self.transfer.remittance.clone(), ..PaymentDetails::default() }));
+        let details = Some(Box::new(PaymentDetails {
+            remittance: self.transfer.remittance.clone(),
+            ..PaymentDetails::default()
+        }));
         let draft = NewPosting::new(Uuid::now_v7(), kind, &self.to.to_string(), amount, &text);
         let receipt = Receipt { posting: draft.posting, kind, state };
         let legs = vec![Leg::internal(NOSTRO, Money::new(-amount.minor, amount.currency)), leg];

@@ -191,7 +191,12 @@ fn reason(outcome: &Outcome) -> String {
 }
 
 /// Ends the payments that are in transit, and returns their rows.
-async fn end(tx: &Transaction, payments: &[Uuid], state: PostingState, reason: Option<&str>) -> Result<Vec<Row>, Failure> {
+async fn end(
+    tx: &Transaction,
+    payments: &[Uuid],
+    state: PostingState,
+    reason: Option<&str>,
+) -> Result<Vec<Row>, Failure> {
     let ended = tx.query(END, &[&payments, &state.as_str(), &reason]).await?;
     if ended.len() < payments.len() {
         for row in tx.query(CONFLICTING, &[&payments, &state.as_str()]).await? {

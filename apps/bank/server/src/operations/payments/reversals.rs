@@ -54,9 +54,12 @@ impl TransactionBody for ReversePosting<'_> {
         if matches!(kind, PostingKind::Repayment | PostingKind::LoanDrawn) {
             // An officer's order gets here only with a second officer's approval.
             if self.principal.kind() != PrincipalType::Officer {
-                return Err(forbidden("reversing a loan's posting needs an officer's order and its approval"));
+                return Err(forbidden(
+                    "reversing a loan's posting needs an officer's order and its approval",
+                ));
             }
-            let posting = loan_corrections::reverse(tx, payer, (self.posting, kind), (self.text, self.key)).await?;
+            let posting =
+                loan_corrections::reverse(tx, payer, (self.posting, kind), (self.text, self.key)).await?;
             let receipt = Receipt { posting, kind: PostingKind::Reversal, state: PostingState::Completed };
             return StoredResponse::json(receipt.status(), &receipt);
         }
@@ -91,7 +94,9 @@ impl TransactionBody for ReversePosting<'_> {
                 return StoredResponse::json(asked.status(), &asked);
             }
             _ => {
-                let detail = format!("a {kind} cannot be reversed; only cash movements, transfers, loan disbursements and repayments can");
+                let detail = format!(
+                    "a {kind} cannot be reversed; only cash movements, transfers, loan disbursements and repayments can"
+                );
                 return Err(Failure::rejected(BankCode::NotReversible, detail));
             }
         };

@@ -10,6 +10,7 @@ use crate::end_of_day::lending::{revolving, term_loan_product};
 use crate::exchange::open_sibling;
 use crate::messages::{file, instruction, open_day, transfer};
 use crate::officers::{post, staff, staff_second_member, token_of};
+use crate::payment_details::incoming_payment;
 use crate::support::{World, amount, fresh_key, tokens, wait_for};
 
 struct Endpoint {
@@ -90,6 +91,9 @@ impl Fixture {
                 });
                 let input = match text.as_str() {
                     _ if route.ends_with("pain.001") => json!(xml),
+                    _ if route.ends_with("pacs.008") => {
+                        json!(incoming_payment("$KEY", today, &values["account"], "Li Bing"))
+                    }
                     "" => json!({}),
                     text => serde_json::from_str(text).unwrap(),
                 };

@@ -78,7 +78,8 @@ async fn contract_terms(admin: &Client) -> BTreeMap<String, Product> {
             (Some(principal_minor), _) => Product::Loan(loan(principal_minor)),
             (None, Some(held)) => Product::Time(time_deposit(&held)),
             (None, None) => Product::Deposit(Deposit {
-                carried_minor: 0, overdraft_accrued: "113203".into(),
+                carried_minor: 0,
+                overdraft_accrued: "113203".into(),
                 accrued: "223101".into(),
                 terms: terms(row.get(1)),
             }),

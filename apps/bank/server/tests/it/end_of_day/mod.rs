@@ -9,6 +9,7 @@ mod currencies;
 mod dormancy;
 mod kyc_expiry;
 pub(crate) mod lending;
+mod loan_corrections;
 mod movements;
 mod overdrafts;
 mod receivables;

@@ -70,3 +70,48 @@ async fn provisions_overdraft_until_repaid() {
     input.risk[0].provision_rates[0] = "2%".into();
     assert!(!audit(&input).is_clean(), "the audit detects a different provision rate");
 }
+
+/// One day overdrawn by 10,000 yuan at 0.05 % a day, then two in credit by 720,000 at 0.05 % a year.
+#[tokio::test]
+async fn settles_overdraft_and_deposit_interest_separately() {
+    let world = World::new(1).await;
+    let admin = world.units[0].postgres.admin().await;
+    Teller::new(&admin, date(2026, 3, 18)).await;
+    let account = world.account(0, 0, -2_000_000).await;
+    for (action, minor, next) in [("withdrawals", 1_000_000, 19), ("deposits", 73_000_000, 21)] {
+        let posted = world
+            .post(&format!("/v1/accounts/{account}/{action}"), &fresh_key(), json!({"amount": amount(minor)}))
+            .await;
+        assert_eq!(posted.status, 201, "{posted:?}");
+        until_open(&world, &admin, date(2026, 3, next)).await;
+    }
+    let settled = "
+        SELECT entries.amount_minor FROM entries JOIN postings USING (posting)
+        WHERE entries.account = $1 AND kind = 'interest' ORDER BY 1";
+    let settled: Vec<i64> =
+        admin.query(settled, &[&account]).await.unwrap().iter().map(|row| row.get(0)).collect();
+    assert_eq!(settled, [-500, 200]);
+    let income = "SELECT sum(amount_minor)::bigint FROM entries WHERE gl LIKE '%/601103'";
+    assert_eq!(admin.query_one(income, &[]).await.unwrap().get::<_, i64>(0), 500);
+    until_open(&world, &admin, date(2026, 3, 22)).await;
+    let report = audit(&audit_input::load(&admin).await);
+    assert!(report.is_clean(), "{:#?}", report.findings);
+}
+
+#[tokio::test]
+async fn back_valued_debit_needs_funds_on_every_day_since() {
+    let world = World::new(1).await;
+    let admin = world.units[0].postgres.admin().await;
+    Teller::new(&admin, date(2026, 3, 10)).await;
+    let (account, payee) = (world.account(0, 100, 0).await, world.account(0, 0, 0).await);
+    until_open(&world, &admin, date(2026, 3, 12)).await;
+    let post = async |action: &str, body| {
+        world.post(&format!("/v1/accounts/{account}/{action}"), &fresh_key(), body).await
+    };
+    assert_eq!(post("deposits", json!({"amount": amount(1_000_000)})).await.status, 201);
+    let debit = |minor| json!({"amount": amount(minor), "value_day": "2026-03-10"});
+    assert_eq!(post("withdrawals", debit(101)).await.brief(), (422, "account.insufficient_funds"));
+    assert_eq!(post("withdrawals", debit(100)).await.status, 201);
+    let transfer = json!({"to": payee, "amount": amount(1), "value_day": "2026-03-11"});
+    assert_eq!(post("transfers", transfer).await.brief(), (422, "account.insufficient_funds"));
+}

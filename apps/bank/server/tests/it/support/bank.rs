@@ -12,7 +12,8 @@ use nix::unistd::Pid;
 use super::wait_for;
 
 /// Arguments that enable simulated interbank clearing.
-const CLEARING_ARGS: [&str; 4] = ["--clearing", "simulated", "--bank-code", "402651000017"];
+const CLEARING_ARGS: [&str; 2] = ["--clearing", "simulated"];
+const IDENTITY_ARGS: [&str; 4] = ["--bank-code", "402651000017", "--bic", "DUJGCNBD"];
 
 pub(crate) struct Bank {
     address: SocketAddr,
@@ -87,6 +88,7 @@ impl Bank {
         let log = std::fs::OpenOptions::new().create(true).append(true).open(self.log_path()).unwrap();
         let child = self
             .command(&["--listen", &self.address.to_string()])
+            .args(IDENTITY_ARGS)
             .args(self.cut_off.iter().flat_map(|time| ["--cut-off", time]))
             .args(self.first_day.iter().flat_map(|day| ["--first-day", day]))
             .args(self.clearing.then_some(CLEARING_ARGS).into_iter().flatten())

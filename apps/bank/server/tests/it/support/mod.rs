@@ -65,6 +65,11 @@ impl World {
         Self::with(1, false, true, None).await
     }
 
+    /// Two units with simulated interbank clearing.
+    pub(crate) async fn two_units_with_clearing() -> Self {
+        Self::with(2, false, true, None).await
+    }
+
     /// One unit whose primary waits for a standby.
     pub(crate) async fn durable() -> Self {
         Self::with(1, true, false, None).await

@@ -7,7 +7,7 @@ use serde_json::json;
 
 pub(crate) const SCOPES: &str = "accounts:read accounts:open accounts:manage payments:write customers:write cash:write \
     credit:write corrections:write holds:write ledger:read events:read business-day:write catalog:write catalog:publish \
-    staff:write orders:approve";
+    staff:write orders:approve clearing:write";
 
 pub(crate) static ISSUER: LazyLock<TestIssuer> = LazyLock::new(TestIssuer::default);
 /// A group-wide channel: the caller unless a test names another.

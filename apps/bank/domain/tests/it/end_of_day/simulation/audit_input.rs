@@ -120,7 +120,8 @@ fn account(world: &World, deposit: &world::Deposit) -> Account {
         limit_minor: if world.is_collected_from(&deposit.account_ref) { 0 } else { i64::MIN },
         principal: world.principal(&deposit.account_ref).to_string(),
         product: Product::Deposit(Deposit {
-            carried_minor: 0, overdraft_accrued: "113203".into(),
+            carried_minor: 0,
+            overdraft_accrued: "113203".into(),
             accrued: accrued.into(),
             terms: deposit_terms(&world.products[deposit.product]),
         }),

@@ -1,0 +1,177 @@
+//! Tests of agents, payee names and execution dates in ISO 20022 messages, and of the details that reach statements.
+
+use dujiang_bank_domain::messages::camt053::{self, Entry};
+use dujiang_bank_domain::messages::common::{Agent, CodeChoice, OtherId, Party};
+use dujiang_bank_domain::messages::pain001::{Instruction, Transfer};
+use dujiang_bank_domain::messages::status::{self, Status};
+use jiff::civil::Date;
+use serde_json::json;
+
+use crate::end_of_day::{await_closed, cut_off};
+use crate::messages::{file, instruction, open_day, status_codes, submit, transfer};
+use crate::support::{World, fresh_key, invariants, wait_for};
+
+const OTHER_BANK: &str = "102651000015";
+
+/// A `pacs.008` of 0.01 CNY from another bank, with structured remittance information.
+pub(crate) fn incoming_payment(id: &str, day: Date, account: &str, name: &str) -> String {
+    let agent = |code| {
+        format!(
+            "<FinInstnId><ClrSysMmbId><ClrSysId><Cd>CNAPS</Cd></ClrSysId><MmbId>{code}</MmbId></ClrSysMmbId></FinInstnId>"
+        )
+    };
+    format!(
+        r#"<Document xmlns="urn:iso:std:iso:20022:tech:xsd:pacs.008.001.08"><FIToFICstmrCdtTrf>
+        <GrpHdr><MsgId>{id}</MsgId><CreDtTm>{day}T09:00:00</CreDtTm><NbOfTxs>1</NbOfTxs><SttlmInf><SttlmMtd>CLRG</SttlmMtd></SttlmInf></GrpHdr>
+        <CdtTrfTxInf><PmtId><EndToEndId>INV-7</EndToEndId><TxId>{id}</TxId></PmtId><IntrBkSttlmAmt Ccy="CNY">0.01</IntrBkSttlmAmt>
+        <IntrBkSttlmDt>{day}</IntrBkSttlmDt><ChrgBr>SLEV</ChrgBr><Dbtr><Nm>Er Lang</Nm></Dbtr><DbtrAcct><Id><Othr><Id>6222</Id></Othr></Id></DbtrAcct>
+        <DbtrAgt>{}</DbtrAgt><CdtrAgt>{}</CdtrAgt><Cdtr><Nm>{name}</Nm></Cdtr><CdtrAcct><Id><Othr><Id>{account}</Id></Othr></Id></CdtrAcct>
+        <RmtInf><Strd><CdtrRefInf><Ref>RF18539007547034</Ref></CdtrRefInf></Strd></RmtInf></CdtTrfTxInf></FIToFICstmrCdtTrf></Document>"#,
+        agent(OTHER_BANK),
+        agent("402651000017"),
+    )
+}
+
+/// Closes the day in the account's unit and returns the entries of its statement.
+async fn closed_entries(world: &World, account: &str, day: Date) -> Vec<Entry> {
+    // Rejected if the unit has already taken its cut-off.
+    world
+        .post(&format!("/v1/accounts/{account}/business-day/cut-off"), &fresh_key(), json!({"day": day}))
+        .await;
+    let path = format!("/v1/accounts/{account}/camt.053/{day}");
+    let response = wait_for("the statement", || async {
+        let (status, response) = world.gateway.document(&path, None).await;
+        (status == 200).then_some(response)
+    })
+    .await;
+    let statement = camt053::read(&response).unwrap().statements.remove(0);
+    assert!(statement.servicer.is_some());
+    statement.entries
+}
+
+async fn await_balance(world: &World, account: &str, minor: i64) {
+    wait_for("the balance", || async { (world.balance(account).await == minor).then_some(()) }).await;
+}
+
+#[tokio::test]
+async fn checks_agents_and_payee_names() {
+    let world = World::new(2).await;
+    let (payer, local, remote) =
+        (world.account(0, 1_000, 0).await, world.account(0, 0, 0).await, world.account(1, 0, 0).await);
+    let (day, other) = (open_day(&world).await, Agent::cnaps(OTHER_BANK));
+    let misnamed = |number, to| Transfer { creditor: Party::named("Er Lang"), ..transfer(number, to, 1) };
+    let elsewhere = Transfer { creditor_agent: Some(other.clone()), ..transfer(0, &local, 1) };
+    let unnamed_agent = Agent {
+        other: Some(OtherId { id: "NOTPROVIDED".into(), scheme: None, issuer: None }),
+        ..Agent::default()
+    };
+    let instructions = vec![
+        Instruction { debtor_agent: other, ..instruction("another bank", &payer, day, vec![elsewhere]) },
+        Instruction {
+            debtor_agent: unnamed_agent,
+            ..instruction("no bank", &payer, day, vec![transfer(1, &local, 10)])
+        },
+        instruction("names", &payer, day, vec![misnamed(2, &local), misnamed(3, &remote)]),
+    ];
+    let report = submit(&world, &payer, &file("agents", instructions)).await;
+    let codes: Vec<_> = report.instructions.iter().flat_map(|it| status_codes(&it.transfers)).collect();
+    assert_eq!(
+        codes,
+        [
+            (Status::Rejected, "RC03"),
+            (Status::Settled, ""),
+            (Status::Rejected, "BE01"),
+            (Status::InProcess, "")
+        ]
+    );
+    // The payee's unit rejects the name, and the amount returns.
+    await_balance(&world, &payer, 990).await;
+    assert_eq!((world.balance(&local).await, world.balance(&remote).await), (10, 0));
+    invariants::audit(&world).await;
+}
+
+#[tokio::test]
+async fn executes_stored_file_once_when_due() {
+    let mut world = World::new(1).await;
+    let (payer, payee) = (world.account(0, 1_000, 0).await, world.account(0, 0, 0).await);
+    let today = open_day(&world).await;
+    let tomorrow = today.tomorrow().unwrap();
+    let due = |number, day, minor| {
+        instruction(&format!("day-{number}"), &payer, day, vec![transfer(number, &payee, minor)])
+    };
+    let xml = file("later", vec![due(0, tomorrow, 100), due(1, tomorrow.tomorrow().unwrap(), 10)]);
+    assert_eq!(submit(&world, &payer, &xml).await.status, Some(Status::Accepted));
+    assert_eq!(world.balance(&payee).await, 0);
+    for (day, paid) in [(today, 100), (tomorrow, 110)] {
+        cut_off(&world, day).await;
+        await_closed(&world, day).await;
+        world.units[0].bank.kill();
+        world.units[0].bank.start().await;
+        await_balance(&world, &payee, paid).await;
+    }
+    assert_eq!(submit(&world, &payer, &xml).await.status, Some(Status::Settled));
+    assert_eq!(world.balance(&payee).await, 110);
+}
+
+#[tokio::test]
+async fn statements_show_parties_references_and_returns() {
+    let world = World::two_units_with_clearing().await;
+    let (payer, local, remote) =
+        (world.account(0, 1_000, 0).await, world.account(0, 0, 0).await, world.account(1, 0, 0).await);
+    let day = open_day(&world).await;
+    let interbank =
+        |number, to| Transfer { creditor_agent: Some(Agent::cnaps(OTHER_BANK)), ..transfer(number, to, 100) };
+    // The simulated counterparty rejects account numbers that end in 5.
+    let transfers = vec![
+        transfer(0, &local, 1),
+        transfer(1, &remote, 10),
+        interbank(2, "6222-0"),
+        interbank(3, "6222-5"),
+    ];
+    submit(&world, &payer, &file("ways", vec![instruction("ways", &payer, day, transfers)])).await;
+    await_balance(&world, &payer, 889).await;
+    await_balance(&world, &remote, 10).await;
+
+    let mut entries = closed_entries(&world, &payer, day).await.split_off(1);
+    entries.extend(closed_entries(&world, &local, day).await);
+    entries.extend(closed_entries(&world, &remote, day).await);
+    let expected =
+        [(0, &*local), (1, &remote), (2, "6222-0"), (3, "6222-5"), (3, "6222-5"), (0, &local), (1, &remote)];
+    assert_eq!(entries.len(), expected.len());
+    for (entry, (number, payee)) in entries.iter().zip(expected) {
+        let details = entry.details.clone().unwrap();
+        assert_eq!(details.end_to_end_id, Some(format!("salary-{number}")), "{entry:?}");
+        let (from, to) = (details.debtor_account.unwrap(), details.creditor_account.unwrap());
+        assert_eq!((from.id.number(), to.id.number()), (&*payer, payee));
+        assert!(details.debtor.unwrap().name.is_some() && details.creditor.unwrap().name.is_some());
+        assert_eq!(details.remittance.lines, ["三月", "salary"]);
+        let reason = (entry.code.subfamily == "RRTN").then(|| CodeChoice::Code("AC04".into()));
+        assert_eq!(details.return_reason, reason);
+    }
+    assert_eq!(entries[4].code.subfamily, "RRTN");
+}
+
+#[tokio::test]
+async fn credits_incoming_payment_once() {
+    let world = World::new(2).await;
+    let (payee, remote, day) =
+        (world.account(0, 0, 0).await, world.account(1, 0, 0).await, open_day(&world).await);
+    for (id, account, name, expected) in [
+        ("first", &payee, "Li Bing", (Status::Settled, "")),
+        ("first", &payee, "Li Bing", (Status::Settled, "")),
+        ("second", &payee, "Er Lang", (Status::Rejected, "BE01")),
+        ("third", &remote, "Li Bing", (Status::Pending, "NARR")),
+    ] {
+        let message = incoming_payment(id, day, account, name);
+        let (_, response) =
+            world.gateway.document(&format!("/v1/accounts/{payee}/pacs.008"), Some(message.into())).await;
+        assert_eq!(status_codes(&status::read_pacs002(&response).unwrap().transfers), [expected], "{id}");
+    }
+    assert_eq!((world.balance(&payee).await, world.balance(&remote).await), (1, 0));
+    let details = closed_entries(&world, &payee, day).await.remove(0).details.unwrap();
+    assert_eq!(
+        (details.end_to_end_id.unwrap(), details.debtor.unwrap().name.unwrap()),
+        ("INV-7".into(), "Er Lang".into())
+    );
+    assert_eq!(details.remittance.references, ["RF18539007547034"]);
+}
