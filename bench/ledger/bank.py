@@ -12,6 +12,8 @@ from ledger.cpu import CpuTimer
 # Required time without an autovacuum worker after seeding; the launcher wakes once a minute.
 SETTLED_S, SETTLING_S_MAX = 70, 900
 WARMING_S, IDLE_S = 10, 30
+# Excluded from latencies: all clients connect at once.
+CONNECTING_S = 5
 # Settings copied from the unit's primary to the baseline.
 SETTINGS = ("shared_buffers", "fsync", "full_page_writes", "wal_level", "synchronous_commit", "wal_buffers", "max_wal_size",
             "checkpoint_timeout", "checkpoint_completion_target", "max_connections", "wal_keep_size", "max_wal_senders",
@@ -19,7 +21,7 @@ SETTINGS = ("shared_buffers", "fsync", "full_page_writes", "wal_level", "synchro
 BUFFERS_MB = 1024
 DATA_CENTERS, SLOTS = ("chengdu-1", "chengdu-2", "guiyang-1"), 16384
 # Above the capacity of two cores.
-MIX_RATE = 6000
+MIX_RATE, MIX_ACCOUNTS = 6000, 3000
 # The credits of an interval, and their latency if the text of a transfer is the time of its request.
 CREDITS = """
     SELECT count(*), coalesce(percentile_cont(0.99) WITHIN GROUP (
@@ -83,9 +85,9 @@ class Bank(Dujiang):
     def _numbers(self, unit):
         return self.data.with_name(f"accounts-{unit}")
 
-    def _tools(self, *args):
+    def _tools(self, *args, stderr=None):
         command = [self.program.with_name("dujiang-bank-tools"), *args, "--data", self.data]
-        return subprocess.Popen([str(word) for word in command], stdout=subprocess.PIPE, text=True)
+        return subprocess.Popen([str(word) for word in command], stdout=subprocess.PIPE, stderr=stderr, text=True)
 
     def _saturate(self, kind, connections, seconds, *pace):
         gateways = [json.loads((self.data / "dc" / home / "units.json").read_text())["gateway"] for home in self._homes.values()]
@@ -130,18 +132,22 @@ class ShippedBank(Bank):
             stats, end = result(client), time.time()
         self._drain()
         credits = sum(count for count, _ in self._query(CREDITS.format(start, end)))
-        p99_ms = max(p99 for _, p99 in self._query(CREDITS.format(start, time.time()))) if pace else None
+        p99_ms = max(p99 for _, p99 in self._query(CREDITS.format(start + CONNECTING_S, time.time()))) if pace else None
         return {**stats, "credits_per_second": credits / (end - start), "credit_p99_ms": p99_ms, "peak_memory_mib": peak_memory_mib, "cpu": timer.each(credits)}
 
     def default_mix(self, seconds):
         """Returns the operations per second that reach a final outcome under the default mix of `load`, and their CPU time."""
         self._drain()
         journal = self.data.with_name("mix.jsonl")
+        client = self._tools("load", "--accounts", MIX_ACCOUNTS, "--rate", MIX_RATE, "--duration", f"{seconds:.0f}s", "--journal", journal, "-o", "json",
+                             stderr=subprocess.PIPE)
+        # The first progress line follows two seconds after the accounts are opened.
+        earlier = next(int(line.split()[2]) for line in client.stderr if " started, " in line)
         with CpuTimer(self.data) as timer:
-            summary = result(self._tools("load", "--rate", MIX_RATE, "--duration", f"{seconds:.0f}s", "--journal", journal, "-o", "json"))
+            summary = result(client)
         journal.unlink()
         done = summary["total"]["acknowledged"] + summary["total"]["rejected"]
-        return done / summary["seconds"], timer.each(done)
+        return done / summary["seconds"], timer.each(done - earlier)
 
     def data_center_loss(self, rate):
         """Kills the first data center under the default mix. Requests in flight at its gateway are not counted as failed."""

@@ -90,7 +90,7 @@ pub const REPORT_GAP: Duration = Duration::from_millis(5);
 pub const REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Routine access log entries per thread (100/s); indexing one costs more than proxying the request.
-/// Failed, slow, retried and sampled requests are always logged.
+/// Slow, retried and sampled requests are always logged, as are failures other than 429.
 pub const ROUTINE_LOG_RATE: Rate = Rate::new(100, Duration::from_millis(10));
 /// Latency from which a request is logged as slow.
 pub const SLOW: Duration = Duration::from_secs(1);

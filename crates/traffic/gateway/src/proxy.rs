@@ -234,7 +234,10 @@ impl RequestContext<'_> {
     /// Whether the request succeeded quickly on its first attempt and is not sampled.
     fn is_routine(&self, status: StatusCode, duration: Duration) -> bool {
         let is_fast = self.stats.attempts <= 1 && self.stats.held.is_zero() && duration < SLOW;
-        status.is_success() && is_fast && self.trace.span().is_none()
+        // Shed requests are routine, or logging them would add to the overload.
+        (status.is_success() || status == StatusCode::TOO_MANY_REQUESTS)
+            && is_fast
+            && self.trace.span().is_none()
     }
 
     /// Journals the response to an idempotent write. Mesh requests are journaled by the first gateway.

@@ -32,7 +32,9 @@ struct State {
 struct Window {
     start: Instant,
     completed: u64,
-    lowest_in_flight: u64,
+    arrivals: u64,
+    /// The sum of the requests in flight that each arrival found.
+    in_flight_sum: u64,
     has_rejected: bool,
 }
 
@@ -47,14 +49,16 @@ impl Admission {
             let capacity =
                 u128::from(window.completed) * LATENCY_TARGET.as_micros() / (now - window.start).as_micros();
             let capacity = u64::try_from(capacity).unwrap_or(u64::MAX).max(LIMIT_MIN);
-            let is_saturated =
-                window.completed > 0 && (window.has_rejected || window.lowest_in_flight > capacity);
+            let is_saturated = window.completed > 0
+                && (window.has_rejected || window.in_flight_sum / window.arrivals > capacity);
             state.saturated_windows =
                 if is_saturated { state.saturated_windows.saturating_add(1) } else { 0 };
             state.limit = (state.saturated_windows >= WINDOWS_BEFORE_LIMIT).then_some(capacity);
         }
-        let new = Window { start: now, completed: 0, lowest_in_flight: state.in_flight, has_rejected: false };
+        let new = Window { start: now, completed: 0, arrivals: 0, in_flight_sum: 0, has_rejected: false };
         let window = state.window.get_or_insert(new);
+        window.arrivals += 1;
+        window.in_flight_sum += state.in_flight;
         if state.limit.is_some_and(|limit| state.in_flight >= limit) {
             window.has_rejected = true;
             return None;
@@ -70,7 +74,6 @@ impl Drop for Permit {
         state.in_flight -= 1;
         if let Some(window) = &mut state.window {
             window.completed += 1;
-            window.lowest_in_flight = window.lowest_in_flight.min(state.in_flight);
         }
     }
 }
@@ -103,6 +106,22 @@ mod tests {
         let results = simulate(&[(5, 9, 10), (30, 20, 10), (5, 9, 10), (5, 9, 10)]);
         assert_eq!([results[0], results[3]], [(0, 0); 2]);
         assert!(results[1].0 > 29_000 && (400..=500).contains(&results[1].1), "{results:?}");
+    }
+
+    #[test]
+    fn limits_a_queue_that_drains_in_large_batches() {
+        let (admission, mut now, mut queue) = (Admission::default(), Instant::now(), Vec::new());
+        let mut rejected = 0;
+        for tick in 0..600 {
+            now += Duration::from_millis(10);
+            if tick % 100 == 50 {
+                queue.drain(..queue.len().min(1_000));
+            }
+            let before = queue.len();
+            queue.extend((before..2_000).filter_map(|_| admission.admit(now)));
+            rejected += 2_000 - queue.len();
+        }
+        assert!(rejected > 0 && queue.len() <= 500, "{rejected} {}", queue.len());
     }
 
     #[test]

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, HashSet, VecDeque};
 use std::ops::RangeInclusive;
+use std::time::{Duration, Instant};
 
 use uuid::Uuid;
 
@@ -14,8 +15,10 @@ const BATCHES_MAX: usize = 2;
 const SINGLES_MAX: usize = 6;
 /// Bytes of one batch; well below the receiver's limit.
 const BATCH_BYTES_MAX: usize = DELIVERY_BYTES_MAX / 2;
-/// Messages for one destination from which on new ones should be refused; a few seconds of work.
+/// Messages for one destination at which new ones are refused; outlasts a failover of the destination.
 pub(crate) const BACKLOG_MAX: usize = 10_000;
+/// New messages are also refused once deliveries have succeeded for this long without catching up.
+const STANDING_MAX: Duration = Duration::from_secs(2);
 
 /// A claimed message.
 #[derive(Debug)]
@@ -47,6 +50,10 @@ impl Lane {
 struct LaneState {
     waiting: VecDeque<Claimed>,
     in_flight: usize,
+    /// Since when every delivery has left more than a full batch waiting.
+    standing_since: Option<Instant>,
+    /// When the last delivery ended.
+    finished_at: Option<Instant>,
 }
 
 #[derive(Debug, Default)]
@@ -86,8 +93,13 @@ impl DeliveryQueue {
     }
 
     /// Ends a request, and queues those of its messages that must be delivered alone.
-    pub(crate) fn finish(&mut self, lane: Lane, ids: &[Uuid], singles: Vec<Claimed>) {
-        self.lanes.entry(lane).or_default().in_flight -= 1;
+    pub(crate) fn finish(&mut self, lane: Lane, ids: &[Uuid], singles: Vec<Claimed>, now: Instant) {
+        let state = self.lanes.entry(lane).or_default();
+        state.in_flight -= 1;
+        // A long gap between deliveries is an outage, not an overload.
+        let is_steady = state.finished_at.replace(now).is_some_and(|last| now - last < STANDING_MAX);
+        state.standing_since = (state.waiting.len() > BATCH_MESSAGES_MAX)
+            .then(|| state.standing_since.filter(|_| is_steady).unwrap_or(now));
         for id in ids {
             self.ids.remove(id);
         }
@@ -98,7 +110,10 @@ impl DeliveryQueue {
 
     /// The slots whose backlog has reached the limit.
     pub(crate) fn congested(&self) -> Vec<RangeInclusive<u16>> {
-        let full = self.lanes.iter().filter(|(_, state)| state.waiting.len() >= BACKLOG_MAX);
+        let full = self.lanes.iter().filter(|(_, state)| {
+            let standing = state.standing_since.zip(state.finished_at).map(|(since, last)| last - since);
+            state.waiting.len() >= BACKLOG_MAX || standing.is_some_and(|standing| standing >= STANDING_MAX)
+        });
         full.map(|(lane, _)| lane.slots.0..=lane.slots.1).collect()
     }
 }
@@ -133,6 +148,19 @@ mod tests {
     }
 
     #[test]
+    fn standing_backlog_is_congested_until_it_drains() {
+        let (mut queue, lane, start) =
+            (DeliveryQueue::default(), Lane::new(5, &STARTS, true), Instant::now());
+        (0..8 * BATCH_MESSAGES_MAX).for_each(|id| queue.push(lane, claimed(id)));
+        let congested = [0, 5, 6, 7, 8, 9, 10].map(|second| {
+            queue.take().unwrap();
+            queue.finish(lane, &[], Vec::new(), start + Duration::from_secs(second));
+            !queue.congested().is_empty()
+        });
+        assert_eq!(congested, [false, false, false, true, true, true, false]);
+    }
+
+    #[test]
     fn message_is_queued_once_and_falls_back_to_single_delivery() {
         let (mut queue, lane) = (DeliveryQueue::default(), Lane::new(5, &STARTS, true));
         for id in [1, 2, 1] {
@@ -142,7 +170,7 @@ mod tests {
         let ids: Vec<Uuid> = batch.iter().map(|it| it.message.id).collect();
         queue.push(lane, claimed(2));
         assert!(ids.len() == 2 && queue.take().is_none());
-        queue.finish(lane, &ids, batch);
+        queue.finish(lane, &ids, batch, Instant::now());
         let singles: Vec<_> =
             std::iter::from_fn(|| queue.take()).map(|(lane, batch)| (lane.is_batched, batch.len())).collect();
         assert_eq!(singles, [(false, 1); 2]);

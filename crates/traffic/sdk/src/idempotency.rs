@@ -89,18 +89,22 @@ impl IdempotencyRecords {
 
     /// Iterates over the records.
     pub fn iter(&self) -> impl Iterator<Item = IdempotencyRecord<'_>> {
-        let hashes = self.hashes.iter().zip(self.keys.iter().zip(&self.bodies));
-        hashes.map(|(hash, (key, body))| IdempotencyRecord { key, hash, body })
+        let columns = self.keys.iter().zip(&self.hashes).zip(self.statuses.iter().zip(&self.bodies));
+        columns.map(|((key, hash), (&status, body))| IdempotencyRecord { key, hash, status, body })
     }
 
-    /// Adds a rejection.
-    pub fn reject(&mut self, key: &RequestKey, problem: &Problem) -> Result<(), Failure> {
-        let StoredResponse { status, body } = StoredResponse::rejection(problem)?;
+    /// Adds a rejection, and returns its response.
+    pub fn reject(&mut self, key: &RequestKey, problem: &Problem) -> Result<StoredResponse, Failure> {
+        Ok(self.add(key, StoredResponse::rejection(problem)?))
+    }
+
+    /// Adds a response, and returns it.
+    pub fn add(&mut self, key: &RequestKey, response: StoredResponse) -> StoredResponse {
         self.keys.push(key.key.clone());
         self.hashes.push(key.hash.to_vec());
-        self.statuses.push(status.into());
-        self.bodies.push(body);
-        Ok(())
+        self.statuses.push(response.status.into());
+        self.bodies.push(response.body.clone());
+        response
     }
 
     /// The insert statement, or `None` if there are no records.
@@ -117,6 +121,7 @@ pub struct IdempotencyRecord<'a> {
     /// The key.
     pub key: &'a str,
     hash: &'a [u8],
+    status: i32,
     /// JSON text.
     pub body: &'a str,
 }
@@ -125,6 +130,16 @@ impl IdempotencyRecord<'_> {
     /// Whether the record has this request's fingerprint.
     pub fn matches(&self, key: &RequestKey) -> bool {
         self.hash == key.hash
+    }
+
+    /// The response to a retry. Fails with `idempotency.key_reused` if the request differs.
+    pub fn replay(&self, key: &RequestKey) -> Result<Reply, Failure> {
+        if !self.matches(key) {
+            return Err(Failure::Rejected(RequestKey::reused()));
+        }
+        let status =
+            u16::try_from(self.status).map_err(|_| Failure::internal("the stored HTTP status is invalid"))?;
+        Ok(Reply { outcome: StoredResponse { status, body: self.body.to_owned() }, replayed: true })
     }
 }
 

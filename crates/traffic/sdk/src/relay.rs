@@ -24,6 +24,7 @@ use crate::failure::Failure;
 use crate::housekeeping::{self, Statement};
 use crate::message::{Message, MessageOutcome};
 use crate::metrics::{DeliveryLabels, Metrics};
+use crate::poll_interval::PollInterval;
 use crate::session::Session;
 use crate::startup::StartError;
 use crate::transaction::{self, Mode, Transaction, TransactionBody};
@@ -34,7 +35,8 @@ const CLAIM_MAX: usize = 2_000;
 /// Between two claims under load. A delivery costs three commits, which this spreads over more messages.
 const CLAIM_INTERVAL: Duration = Duration::from_millis(50);
 /// Polling finds retries and messages written by other instances.
-const POLL_INTERVAL: Duration = Duration::from_millis(250);
+const POLL_MIN: Duration = Duration::from_millis(250);
+const POLL_MAX: Duration = Duration::from_secs(1);
 /// Longer than the receiver's statement and commit timeouts.
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(20);
 const CONNECT_MAX: Duration = Duration::from_secs(2);
@@ -100,12 +102,17 @@ impl<A: Application> Relay<A> {
         let (mut queue, mut in_flight, congestion) =
             (DeliveryQueue::default(), JoinSet::new(), Congestion(&self.unit));
         let (mut claimed_at, mut next_claim) = (Instant::now(), Instant::now());
+        let mut poll = PollInterval::new(POLL_MIN, POLL_MAX);
         while !session.is_closed() {
             if Instant::now() >= next_claim {
                 claimed_at = Instant::now();
                 let claimed = self.write(&Claim).await?;
                 // A full claim means that there may be more.
-                next_claim = if claimed.len() == CLAIM_MAX { claimed_at } else { claimed_at + POLL_INTERVAL };
+                next_claim = if claimed.len() == CLAIM_MAX {
+                    claimed_at
+                } else {
+                    claimed_at + poll.after(!claimed.is_empty())
+                };
                 let starts: Vec<u16> = self.units.slots().values().map(|slot| slot.get()).collect();
                 for claimed in claimed {
                     let slot = A::batch_slot(&claimed.message);
@@ -123,7 +130,7 @@ impl<A: Application> Relay<A> {
             tokio::select! {
                 Some(finished) = in_flight.join_next() => {
                     let (lane, ids, singles) = finished.map_err(|error| Failure::internal(format!("a delivery failed: {error}")))?;
-                    queue.finish(lane, &ids, singles);
+                    queue.finish(lane, &ids, singles, std::time::Instant::now());
                 }
                 () = self.unit.wake.notified() => next_claim = next_claim.min(claimed_at + CLAIM_INTERVAL),
                 () = sleep_until(next_claim) => {}

@@ -24,6 +24,7 @@ use crate::common::errors::internal_error;
 use crate::common::input::{self, Routing};
 use crate::engine::instruction::{InstructionResult, PostingInstruction};
 use crate::engine::lookup::Account;
+use crate::operations::payments::hold_batch::HoldCommand;
 use crate::policy::lookup;
 use crate::policy::principal::{Mode, Principal, PrincipalType, Resource, caller_name, denied};
 use crate::policy::scope::Scope;
@@ -156,19 +157,31 @@ impl Access {
             .map_err(reject_unstorable)
     }
 
-    /// Runs an idempotent write on the account in the request path. Officers are denied, because only tasks pass their limits.
+    /// Runs an idempotent write on the account in the request path.
     pub(super) async fn once<W: TransactionBody<Output = StoredResponse>>(
         &self,
         key: &RequestKey,
         work: &W,
     ) -> Result<Reply, Failure> {
-        if self.is_officer() {
-            return Err(Failure::Rejected(denied("this operation is not available to officers")));
-        }
+        self.deny_officer()?;
         self.context
             .once(key, &Guarded { access: self, mode: Mode::Write, work })
             .await
             .map_err(reject_unstorable)
+    }
+
+    /// Submits a command on holds, which its batch authorizes.
+    pub(super) async fn submit_hold(&self, command: HoldCommand) -> Result<Reply, Failure> {
+        self.deny_officer()?;
+        self.state.holds.submit(&self.context, (self.principal.clone(), command)).await
+    }
+
+    /// Only tasks pass an officer's limits.
+    fn deny_officer(&self) -> Result<(), Failure> {
+        if self.is_officer() {
+            return Err(Failure::Rejected(denied("this operation is not available to officers")));
+        }
+        Ok(())
     }
 
     /// Executes a task once, or queues it for approval.

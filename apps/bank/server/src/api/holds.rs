@@ -13,7 +13,8 @@ use crate::common::errors::account_not_found;
 use crate::common::input::{self, Amount, EmptyBody};
 use crate::common::rows::currency_of;
 use crate::engine::instruction::Receipt;
-use crate::operations::payments::holds::{CaptureHold, FIND, Hold, LIST, PlaceHold, ReleaseHold, read};
+use crate::operations::payments::hold_batch::{HoldAction, HoldCommand};
+use crate::operations::payments::holds::{Hold, LIST, read};
 
 /// Default lifetime: most merchants capture within a week.
 const SECONDS_DEFAULT: u32 = 7 * 86_400;
@@ -95,7 +96,7 @@ struct GetHold {
 impl TransactionBody for GetHold {
     type Output = Hold;
     async fn run(&self, tx: &Transaction) -> Result<Hold, Failure> {
-        read(tx, FIND, self.account, self.hold).await
+        read(tx, self.account, self.hold).await
     }
 }
 
@@ -122,8 +123,8 @@ pub(super) async fn place_hold(
     let detail = format!("seconds must be between 1 and {SECONDS_MAX}");
     let seconds = seconds.ok_or_else(|| Rejection::new(Code::RequestInvalid, detail))?;
     let account = input::routed_account(&access, &account)?;
-    let work = PlaceHold { account, amount, seconds, text, key: write.key.as_str() };
-    Ok(access.once(&write.key, &work).await?)
+    let action = HoldAction::Place { amount, seconds, text: text.to_owned() };
+    Ok(access.submit_hold(HoldCommand { key: write.key, account, action }).await?)
 }
 
 /// Returns an account's open holds and available balance.
@@ -182,9 +183,8 @@ pub(super) async fn capture(
     if account == to {
         return Err(Rejection::new(Code::RequestInvalid, "payer and payee must be different accounts"));
     }
-    let (hold, same_unit) = (hold_id(&hold)?, access.unit().owns(to.slot()));
-    let work = CaptureHold { account, hold, to, same_unit, amount, text, key: write.key.as_str() };
-    Ok(access.once(&write.key, &work).await?)
+    let action = HoldAction::Capture { hold: hold_id(&hold)?, to, amount, text: text.to_owned() };
+    Ok(access.submit_hold(HoldCommand { key: write.key, account, action }).await?)
 }
 
 /// Releases a hold.
@@ -203,5 +203,6 @@ pub(super) async fn release(
     write: Write<EmptyBody>,
 ) -> Result<Reply, Rejection> {
     let account = input::routed_account(&access, &account)?;
-    Ok(access.once(&write.key, &ReleaseHold { account, hold: hold_id(&hold)? }).await?)
+    let action = HoldAction::Release { hold: hold_id(&hold)? };
+    Ok(access.submit_hold(HoldCommand { key: write.key, account, action }).await?)
 }

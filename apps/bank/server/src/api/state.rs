@@ -13,6 +13,7 @@ use crate::engine::instruction::InstructionKind;
 use crate::engine::lookup::AccountLookup;
 use crate::engine::payee::Payee;
 use crate::imports::directory::AliasLookup;
+use crate::operations::payments::hold_batch::HoldEngine;
 
 /// Concurrent batches per unit: one works while the other waits for its commit.
 const LANES: usize = 2;
@@ -22,6 +23,7 @@ const READERS_MAX: usize = 4;
 /// State shared by all requests.
 pub(crate) struct ApiState {
     pub(crate) postings: Batcher<PostingEngine>,
+    pub(crate) holds: Batcher<HoldEngine>,
     pub(crate) lookups: Batcher<AccountLookup>,
     pub(crate) xml: XmlWorker,
     /// Limits concurrent event consumers.
@@ -43,6 +45,7 @@ impl ApiState {
     ) -> Self {
         Self {
             postings: Batcher::new(PostingEngine, LANES),
+            holds: Batcher::new(HoldEngine, 1),
             // A lookup takes under a millisecond; a second lane would only halve the batches.
             lookups: Batcher::new(AccountLookup, 1),
             xml: XmlWorker::default(),

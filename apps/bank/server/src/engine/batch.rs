@@ -5,12 +5,12 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 use dujiang_bank_domain::{AccountNumber, Money};
 use dujiang_sdk::{
     Batch, BatchPlan, BoundStatement, Code, Failure, FencedConnection, IdempotencyRecords, Outbox, Problem,
-    Unit, conflict_key,
+    Transaction, Unit, conflict_key,
 };
 use tokio_postgres::Row;
 use uuid::Uuid;
 
-use super::decide::{KeyUse, PriorPosting, decide};
+use super::decide::{Decisions, KeyUse, PriorPosting, decide};
 use super::instruction::{InstructionKind, InstructionResult, PostingInstruction};
 use super::payee::PaymentQueue;
 use crate::common::rows::{currency_of, parse_account_number};
@@ -43,8 +43,35 @@ pub(crate) struct Writes {
     rows: PostingRows,
     outbox: Outbox,
     payments: PaymentQueue,
-    rejections: IdempotencyRecords,
+    records: IdempotencyRecords,
     usage: UsageRows,
+}
+
+impl Writes {
+    pub(crate) fn new(
+        tx: &Transaction,
+        decisions: Decisions,
+        accounts: &LockedAccounts,
+        writer: &mut PostingWriter,
+    ) -> Result<Self, Failure> {
+        let Decisions { postings, outbox, payments, records, .. } = decisions;
+        outbox.notify_relay(tx);
+        Ok(Self {
+            rows: PostingRows::of(postings, writer)?,
+            outbox,
+            payments,
+            records,
+            usage: UsageRows::of(accounts),
+        })
+    }
+
+    pub(crate) fn statements(&self) -> Vec<BoundStatement<'_>> {
+        let Self { rows, outbox, payments, records, usage } = self;
+        [rows.post(), outbox.send(), payments.queue(), records.record(), usage.upsert()]
+            .into_iter()
+            .flatten()
+            .collect()
+    }
 }
 
 impl Batch for PostingEngine {
@@ -107,17 +134,13 @@ impl Batch for PostingEngine {
         let mut denied = denials(&tx, Mode::Write, &uses).await?;
         for (index, instruction) in instructions.iter().enumerate() {
             // A retry of an executed request still gets its original response.
-            if is_congested(connection.unit(), instruction)
+            if let Some(problem) = congestion(connection.unit(), instruction)
                 && !used_keys.contains_key(instruction.key.as_str())
             {
-                let detail =
-                    "too many transfers are waiting for the payee's unit; retry later with the same key";
-                denied
-                    .entry(index)
-                    .or_insert_with(|| Problem::new(Code::RateLimited, detail).with_retry_after(1));
+                denied.entry(index).or_insert(problem);
             }
         }
-        let decisions = decide(
+        let mut decisions = decide(
             &mut accounts,
             &used_keys,
             |account| busy.contains(&account),
@@ -125,25 +148,21 @@ impl Batch for PostingEngine {
             &instructions,
             Uuid::now_v7,
         )?;
-        decisions.outbox.notify_relay(&tx);
-        let rows = PostingRows::of(decisions.postings, &mut writer)?;
-        let usage = UsageRows::of(&accounts);
-        let (outbox, payments, rejections) = (decisions.outbox, decisions.payments, decisions.rejections);
-        let writes = Writes { rows, outbox, payments, rejections, usage };
-        Ok(BatchPlan { tx, responses: decisions.responses, writes })
+        let responses = std::mem::take(&mut decisions.responses);
+        let writes = Writes::new(&tx, decisions, &accounts, &mut writer)?;
+        Ok(BatchPlan { tx, responses, writes })
     }
 
     fn statements(writes: &Writes) -> Vec<BoundStatement<'_>> {
-        let Writes { rows, outbox, payments, rejections, usage } = writes;
-        [rows.post(), outbox.send(), payments.queue(), rejections.record(), usage.upsert()]
-            .into_iter()
-            .flatten()
-            .collect()
+        writes.statements()
     }
 }
 
-fn is_congested(unit: &Unit, instruction: &PostingInstruction) -> bool {
+/// The rejection of a transfer to a unit for which too many are waiting.
+pub(crate) fn congestion(unit: &Unit, instruction: &PostingInstruction) -> Option<Problem> {
+    let detail = "too many transfers are waiting for the payee's unit; retry later with the same key";
     matches!(instruction.kind, InstructionKind::Transfer { to, same_unit: false, .. } if unit.is_congested(to.slot()))
+        .then(|| Problem::new(Code::RateLimited, detail).with_retry_after(1))
 }
 
 /// Accounts that exist and could not be locked, or are fenced.

@@ -83,8 +83,8 @@ pub(crate) struct Decisions {
     pub(crate) outbox: Outbox,
     /// Payments to other banks.
     pub(crate) payments: PaymentQueue,
-    /// New rejections to record.
-    pub(crate) rejections: IdempotencyRecords,
+    /// Responses that no posting records, such as rejections.
+    pub(crate) records: IdempotencyRecords,
 }
 
 /// Decides instructions sequentially, each against the balances left by its predecessors. A rejection has no
@@ -114,12 +114,10 @@ pub(crate) fn decide(
             replay(key_use, instruction)
         } else {
             let id = instruction.posting.unwrap_or_else(&mut fresh_id);
-            let posted = if have_conditions {
-                post_with_fee(accounts, instruction, id)
-            } else {
-                build_posting(accounts, instruction, id).map(|draft| (draft, None))
-            };
-            let outcome = decisions.record(accounts, instruction, posted)?;
+            let outcome = decisions.execute(accounts, instruction, id, have_conditions)?;
+            if let Err(problem) = &outcome {
+                decisions.records.reject(&instruction.key, problem)?;
+            }
             Ok(InstructionResult { outcome, replayed: false })
         };
         // An undecided instruction does not consume its key.
@@ -160,18 +158,22 @@ fn replay(key_use: &KeyUse<'_>, instruction: &PostingInstruction) -> Result<Inst
 }
 
 impl Decisions {
-    fn record(
+    /// Adds an instruction's postings and messages, or returns its rejection with the balances unchanged.
+    pub(crate) fn execute(
         &mut self,
         accounts: &mut LockedAccounts,
         instruction: &PostingInstruction,
-        posted: Result<(NewPosting, Option<NewPosting>), Problem>,
+        id: Uuid,
+        have_conditions: bool,
     ) -> Result<Result<Receipt, Problem>, Failure> {
+        let posted = if have_conditions {
+            post_with_fee(accounts, instruction, id)
+        } else {
+            build_posting(accounts, instruction, id).map(|draft| (draft, None))
+        };
         let (mut draft, fee) = match posted {
             Ok(posted) => posted,
-            Err(problem) => {
-                self.rejections.reject(&instruction.key, &problem)?;
-                return Ok(Err(problem));
-            }
+            Err(problem) => return Ok(Err(problem)),
         };
         draft.key = Some(instruction.key.as_str().to_owned());
         draft.details.clone_from(&instruction.details);

@@ -1,7 +1,7 @@
 //! The posting engine, which executes cash movements, transfers and payments in batches (group commit).
 
 pub(crate) mod batch;
-mod decide;
+pub(crate) mod decide;
 pub(crate) mod instruction;
 pub(crate) mod lookup;
 pub(crate) mod payee;

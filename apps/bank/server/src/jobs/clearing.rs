@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use dujiang_bank_domain::messages::{MessageErrorCode, MessageErrors, status};
-use dujiang_sdk::{Failure, UnitContext};
+use dujiang_sdk::{Failure, PollInterval, UnitContext};
 
 use crate::clearing::adapter::{ClearingConfig, InboundMessage, Unreachable};
 use crate::clearing::iso20022::BankIdentity;
@@ -20,7 +20,8 @@ use crate::operations::payments::interbank_in::{credit_all, read};
 use crate::operations::payments::interbank_out::{self, settle_all};
 
 /// Between two rounds, during which payments accumulate for one message.
-const POLL: Duration = Duration::from_millis(500);
+const POLL_MIN: Duration = Duration::from_millis(500);
+const POLL_MAX: Duration = Duration::from_secs(2);
 /// Keeps inbound messages from delaying outgoing payments.
 const INBOUND_PER_ROUND: usize = 100;
 /// Backoff after a failure.
@@ -34,12 +35,22 @@ enum RoundError {
     Clearing(#[from] Unreachable),
 }
 
+/// What a round has achieved.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Progress {
+    Idle,
+    Done,
+    /// More may be waiting.
+    Partial,
+}
+
 /// Runs the job for one unit until the future is dropped.
 pub(crate) async fn run(unit: UnitContext, config: &ClearingConfig, bank: &BankIdentity) {
+    let mut poll = PollInterval::new(POLL_MIN, POLL_MAX);
     loop {
         let pause = match round(&unit, config, bank).await {
-            Ok(true) => continue,
-            Ok(false) => POLL,
+            Ok(Progress::Partial) => continue,
+            Ok(progress) => poll.after(progress == Progress::Done),
             Err(error) => {
                 let unit = unit.unit().name();
                 if let RoundError::Ledger(Failure::Internal { .. } | Failure::Rejected(_)) = &error {
@@ -54,21 +65,29 @@ pub(crate) async fn run(unit: UnitContext, config: &ClearingConfig, bank: &BankI
     }
 }
 
-/// Sends due payments and processes inbound messages. Returns whether more may be waiting.
-async fn round(unit: &UnitContext, config: &ClearingConfig, bank: &BankIdentity) -> Result<bool, RoundError> {
+/// Sends due payments and processes inbound messages.
+async fn round(
+    unit: &UnitContext,
+    config: &ClearingConfig,
+    bank: &BankIdentity,
+) -> Result<Progress, RoundError> {
     let name = unit.unit().name();
     let (sent, due) = interbank_out::claim(unit, &config.code).await?;
     for message in due {
         config.system.send(name, message).await?;
     }
-    for _ in 0..INBOUND_PER_ROUND {
+    for received in 0..INBOUND_PER_ROUND {
         let Some(inbound) = config.system.receive(name).await? else {
-            return Ok(sent >= interbank_out::MESSAGE_PAYMENTS_MAX);
+            return Ok(match sent {
+                0 if received == 0 => Progress::Idle,
+                interbank_out::MESSAGE_PAYMENTS_MAX.. => Progress::Partial,
+                _ => Progress::Done,
+            });
         };
         process(unit, config, bank, &inbound).await?;
         config.system.acknowledge(name, inbound.number).await?;
     }
-    Ok(true)
+    Ok(Progress::Partial)
 }
 
 /// Processes an inbound message. An unreadable one is logged and skipped so that it does not block the queue.

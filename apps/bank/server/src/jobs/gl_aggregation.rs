@@ -15,7 +15,7 @@ use crate::ledger::turnover::{Days, sum_entries, unaggregated_range, write_turno
 /// Entry numbers per chunk: about 5 ms of work.
 const CHUNK_SIZE: i64 = 10_000;
 /// Polling interval when idle.
-const POLL: Duration = Duration::from_millis(500);
+const POLL: Duration = Duration::from_secs(2);
 /// Sleep per unit of work time. A tenth of a CPU keeps up with the busiest unit.
 const THROTTLE_FACTOR: u32 = 9;
 

@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use dujiang_sdk::{Failure, Transaction, TransactionBody, UnitContext};
+use dujiang_sdk::{Failure, PollInterval, Transaction, TransactionBody, UnitContext};
 use uuid::Uuid;
 
 use crate::ledger::locking::LOCK_ACCOUNTS;
 
 /// Polling interval when idle.
-const POLL: Duration = Duration::from_millis(500);
+const POLL_MIN: Duration = Duration::from_millis(500);
+const POLL_MAX: Duration = Duration::from_secs(3);
 /// Holds expired per transaction, which locks their accounts for a few milliseconds.
 const EXPIRING_MAX: i64 = 100;
 
@@ -20,8 +21,11 @@ const EXPIRE: &str = "UPDATE holds SET state = 'expired' WHERE hold = ANY($1)";
 
 /// Expires holds of one unit until the future is dropped.
 pub(crate) async fn expire(unit: UnitContext) {
+    let mut poll = PollInterval::new(POLL_MIN, POLL_MAX);
     loop {
-        match unit.write(&Expire).await {
+        let result = unit.write(&Expire).await;
+        let pause = poll.after(!matches!(result, Ok(0)));
+        match result {
             Ok(ended) if ended == EXPIRING_MAX => continue,
             Ok(_) => {}
             Err(failure @ (Failure::Internal { .. } | Failure::Rejected(_))) => {
@@ -30,7 +34,7 @@ pub(crate) async fn expire(unit: UnitContext) {
             }
             Err(failure) => tracing::debug!(unit = %unit.unit().name(), %failure, "hold expiry will retry"),
         }
-        tokio::time::sleep(POLL).await;
+        tokio::time::sleep(pause).await;
     }
 }
 

@@ -127,3 +127,34 @@ async fn concurrent_holds_never_overdraw() {
     assert_eq!(world.balance(&b).await, paid);
     invariants::audit(&world).await;
 }
+
+/// Concurrent requests on one account share batches.
+#[tokio::test]
+async fn batched_holds_share_funds_and_keys() {
+    let world = World::new(1).await;
+    let (a, b) = (world.account(0, 1_000, 0).await, world.account(0, 0, 0).await);
+    let path = format!("/v1/accounts/{a}/holds");
+    let keys: Vec<String> = (0..20).map(|_| fresh_key()).collect();
+    let place = |key| world.post(&path, key, json!({"amount": amount(100)}));
+    let responses = join_all(keys.iter().flat_map(|key| [place(key), place(key)])).await;
+    assert!(
+        responses.chunks(2).all(|pair| pair[0].body == pair[1].body && pair[0].replayed != pair[1].replayed)
+    );
+    assert_eq!(hold_summary(&world, &a).await, (1_000, 1_000, 0, 10));
+
+    let placed: Vec<_> = responses.iter().filter(|it| it.status == 201 && !it.replayed).collect();
+    let ids: Vec<String> = placed.iter().map(|it| it.text("hold")).collect();
+    assert_eq!(world.get(&format!("{path}/{}", ids[0])).await.body, placed[0].body);
+    let endings = ids.iter().flat_map(|id| {
+        [end(&world, &a, id, "capture", json!({"to": b})), end(&world, &a, id, "release", json!({}))]
+    });
+    let endings = join_all(endings).await;
+    assert!(endings.chunks(2).all(|pair| pair[0].status + pair[1].status == 201 + 409), "{endings:?}");
+    let captured =
+        100 * i64::try_from(endings.iter().step_by(2).filter(|it| it.status == 201).count()).unwrap();
+    assert_eq!(
+        (hold_summary(&world, &a).await, world.balance(&b).await),
+        ((1_000 - captured, 0, 1_000 - captured, 0), captured)
+    );
+    invariants::audit(&world).await;
+}

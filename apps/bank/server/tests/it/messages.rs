@@ -116,7 +116,7 @@ async fn executes_payment_file_once() {
         .replace("</CtrlSum>", "-->");
     let first = submit(&world, &payer, &file_1).await;
     assert_eq!(first.status, Some(Status::PartiallyAccepted));
-    let [salaries, more, foreign, late, early] = &first.instructions[..] else { panic!("{first:?}") };
+    let [salaries, more, foreign, early, late] = &first.instructions[..] else { panic!("{first:?}") };
     let expected = [
         (Status::Settled, ""),
         (Status::Rejected, "AC01"),
@@ -142,8 +142,8 @@ async fn executes_payment_file_once() {
         .await
         .unwrap();
     let retry = submit(&world, &payer, &file_1).await;
-    assert_eq!(retry.instructions[..4], first.instructions[..4], "on the next day, too");
-    assert_eq!(status_codes(&retry.instructions[4].transfers), [(Status::Settled, "")], "now due");
+    assert_eq!(retry.instructions[..3], first.instructions[..3], "on the next day, too");
+    assert_eq!(status_codes(&retry.instructions[3].transfers), [(Status::Settled, "")], "now due");
     assert_eq!(world.balance(&payer).await, 842);
     // A different file with the same `MsgId`.
     let forged = submit(&world, &payer, &file_1.replace("Weir Works", "Weir Work")).await;

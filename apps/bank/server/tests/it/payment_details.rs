@@ -7,7 +7,6 @@ use dujiang_bank_domain::messages::status::{self, Status};
 use jiff::civil::Date;
 use serde_json::json;
 
-use crate::end_of_day::{await_closed, cut_off};
 use crate::messages::{file, instruction, open_day, status_codes, submit, transfer};
 use crate::support::{World, fresh_key, invariants, wait_for};
 
@@ -94,18 +93,17 @@ async fn checks_agents_and_payee_names() {
 async fn executes_stored_file_once_when_due() {
     let mut world = World::new(1).await;
     let (payer, payee) = (world.account(0, 1_000, 0).await, world.account(0, 0, 0).await);
-    let today = open_day(&world).await;
-    let tomorrow = today.tomorrow().unwrap();
+    let tomorrow = open_day(&world).await.tomorrow().unwrap();
     let due = |number, day, minor| {
         instruction(&format!("day-{number}"), &payer, day, vec![transfer(number, &payee, minor)])
     };
     let xml = file("later", vec![due(0, tomorrow, 100), due(1, tomorrow.tomorrow().unwrap(), 10)]);
     assert_eq!(submit(&world, &payer, &xml).await.status, Some(Status::Accepted));
     assert_eq!(world.balance(&payee).await, 0);
-    for (day, paid) in [(today, 100), (tomorrow, 110)] {
-        cut_off(&world, day).await;
-        await_closed(&world, day).await;
+    let admin = world.units[0].postgres.admin().await;
+    for paid in [100, 110] {
         world.units[0].bank.kill();
+        admin.batch_execute("UPDATE business_day SET day = day + 1").await.unwrap();
         world.units[0].bank.start().await;
         await_balance(&world, &payee, paid).await;
     }

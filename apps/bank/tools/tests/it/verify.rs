@@ -84,7 +84,9 @@ fn injections() -> Vec<(&'static str, u8, String, Vec<Rule>)> {
             vec![Rule::Altered, Rule::PostingMalformed, Rule::ReversalMismatch]),
         ("pending", 1, format!("{}; UPDATE dujiang_outbox SET state = 'pending' WHERE message = '{}'",
             posting(3, "state = 'in_transit'"), uuid(3)), vec![Rule::NotSettled]),
-        ("message", 1, "DELETE FROM dujiang_outbox".into(), vec![Rule::TransferMismatch]),
+        ("message", 1, format!("{}; DELETE FROM dujiang_outbox", posting(3, "state = 'in_transit'")),
+            vec![Rule::TransferMismatch, Rule::NotSettled]),
+        ("pruned", 1, "DELETE FROM dujiang_outbox".into(), vec![]),
         // Recalled and debited from the payee, but never refunded.
         (
             "taken_back",

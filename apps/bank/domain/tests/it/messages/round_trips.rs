@@ -468,7 +468,8 @@ fn writer_enforces_cross_element_rules() {
     let duplicate =
         pain001::Instruction { transfers: vec![transfer.clone(), transfer.clone()], ..batch.clone() };
     assert_eq!(code(duplicate), MessageErrorCode::IdentifierDuplicate);
-    let anonymous = pain001::Instruction { debtor_agent: Agent::default(), ..batch.clone() };
+    let anonymous = pain001::Transfer { intermediary: Some(Agent::default()), ..transfer.clone() };
+    let anonymous = pain001::Instruction { transfers: vec![anonymous], ..batch.clone() };
     assert_eq!(code(anonymous), MessageErrorCode::AgentIdentifier);
     let many = (0..=dujiang_bank_domain::messages::TRANSFERS_MAX)
         .map(|n| pain001::Transfer { end_to_end_id: n.to_string(), ..transfer.clone() });

@@ -81,7 +81,7 @@ fn later_instructions_see_earlier_credits() {
     let after: Vec<_> =
         decisions.postings.iter().flat_map(|d| d.legs.iter().map(|leg| leg.balance_after)).collect();
     assert_eq!(after, [0, 10, 0, 10, 6, 4].map(Some));
-    assert_eq!(decisions.rejections.iter().map(|rejection| rejection.key).collect::<Vec<_>>(), ["early"]);
+    assert_eq!(decisions.records.iter().map(|rejection| rejection.key).collect::<Vec<_>>(), ["early"]);
 }
 
 #[test]
@@ -135,7 +135,7 @@ fn deduplicates_keys_within_batch() {
     );
     let replayed = |at: usize| decisions.responses[at].as_ref().unwrap().replayed;
     assert_eq!([0, 1, 3, 4].map(replayed), [false, true, false, true]);
-    assert_eq!((decisions.postings.len(), decisions.rejections.iter().count()), (1, 1));
+    assert_eq!((decisions.postings.len(), decisions.records.iter().count()), (1, 1));
 }
 
 #[test]
@@ -166,7 +166,7 @@ fn replays_used_keys() {
     assert_eq!(codes(&decisions), [Ok(202), other, other, Err(BankCode::InsufficientFunds.as_str()), other]);
     let first = decisions.responses[0].as_ref().unwrap();
     assert!(first.replayed && first.outcome.as_ref().unwrap().posting == Uuid::from_u128(7));
-    assert!(decisions.postings.is_empty() && decisions.rejections.iter().count() == 0);
+    assert!(decisions.postings.is_empty() && decisions.records.iter().count() == 0);
 }
 
 #[test]
@@ -317,7 +317,7 @@ proptest! {
                 let key = draft.key.clone().unwrap();
                 prop_assert!(posted.insert(key, draft).is_none());
             }
-            let keys: Vec<String> = decisions.rejections.iter().map(|rejection| rejection.key.to_owned()).collect();
+            let keys: Vec<String> = decisions.records.iter().map(|rejection| rejection.key.to_owned()).collect();
             for key in keys {
                 let instruction = batch.iter().find(|instruction| instruction.key.as_str() == key).unwrap();
                 rejected.reject(&instruction.key, &Problem::new(BankCode::InsufficientFunds, "")).unwrap();

@@ -11,7 +11,7 @@ use std::time::Duration;
 use dujiang_bank_domain::AccountNumber;
 use dujiang_bank_domain::end_of_day::day::RANGES_MAX;
 use dujiang_bank_domain::end_of_day::{DayError, Phase, Step, UnitDay};
-use dujiang_sdk::{Failure, Problem, Transaction, TransactionBody, UnitContext};
+use dujiang_sdk::{Failure, PollInterval, Problem, Transaction, TransactionBody, UnitContext};
 use futures_util::future::join_all;
 use jiff::civil::Time;
 
@@ -25,7 +25,8 @@ use crate::common::errors::internal_error;
 use crate::operations::cut_off::{CutOff, is_due};
 
 /// Polling interval when idle.
-const POLL: Duration = Duration::from_millis(250);
+const POLL_MIN: Duration = Duration::from_millis(250);
+const POLL_MAX: Duration = Duration::from_secs(2);
 /// Backoff after a failure.
 const RETRY: Duration = Duration::from_secs(1);
 /// Ranges processed concurrently. More would only take capacity from payments.
@@ -38,10 +39,14 @@ const BOUNDS: &str = "
 
 /// Runs for one unit until dropped. Without a `cut_off` time, cut-offs are manual.
 pub(crate) async fn run(unit: UnitContext, cut_off: Option<Time>, metrics: &Metrics) {
+    let mut poll = PollInterval::new(POLL_MIN, POLL_MAX);
     loop {
         let pause = match step(&unit, cut_off, metrics).await {
-            Ok(true) => continue,
-            Ok(false) => POLL,
+            Ok(true) => {
+                poll.after(true);
+                continue;
+            }
+            Ok(false) => poll.after(false),
             Err(failure) => {
                 metrics.record_failure(unit.unit().name());
                 let error = &failure as &dyn std::error::Error;

@@ -1,6 +1,5 @@
 //! Tests of reversed loan postings, and of back-valued credits to a repayment account.
 
-use dujiang_bank_auditor::audit;
 use jiff::civil::date;
 use serde_json::{Value, json};
 use tokio_postgres::Client;
@@ -8,13 +7,13 @@ use uuid::Uuid;
 
 use super::lending::term_loan_product;
 use super::teller::Teller;
-use super::{audit_input, launch_product, until_open};
+use super::{launch_product, until_open};
 use crate::officers::{approve, post, staff};
 use crate::support::{ApiResponse, World, amount, fresh_key};
 
-const PRINCIPAL: i64 = 1_200_000;
+const PRINCIPAL: i64 = 960_000;
 /// The first instalment, due on 10 February: a twelfth of the principal, and a month's interest at 4.35 %.
-const INSTALMENT: i64 = 104_350;
+const INSTALMENT: i64 = 83_480;
 
 async fn cash(world: &World, account: &str, action: &str, body: Value) {
     let posted = world.post(&format!("/v1/accounts/{account}/{action}"), &fresh_key(), body).await;
@@ -37,9 +36,9 @@ async fn start() -> (World, Client) {
     (world, admin)
 }
 
-async fn assert_clean_audit(admin: &Client) {
-    let report = audit(&audit_input::load(admin).await);
-    assert!(report.is_clean(), "{:#?}", report.findings);
+async fn assert_clean_audit(world: &World) {
+    let (exit_code, report) = world.units[0].bank.audit().await;
+    assert_eq!(exit_code, Some(0), "{report:#}");
 }
 
 #[tokio::test]
@@ -47,7 +46,7 @@ async fn back_valued_credit_cancels_penalty() {
     let (world, admin) = start().await;
     let (unpaid, paid_late) = (lend(&world).await.0, lend(&world).await.0);
     for account in [&unpaid, &paid_late] {
-        cash(&world, account, "withdrawals", json!({"amount": amount(PRINCIPAL)})).await;
+        cash(&world, account, "cash-withdrawals", json!({"amount": amount(PRINCIPAL)})).await;
     }
     until_open(&world, &admin, date(2026, 2, 16)).await;
     cash(&world, &paid_late, "deposits", json!({"amount": amount(200_000)})).await;
@@ -62,7 +61,7 @@ async fn back_valued_credit_cancels_penalty() {
     assert_eq!((world.balance(&unpaid).await, world.balance(&paid_late).await), (0, 200_000));
     let penalty = "SELECT sum(amount_minor)::bigint FROM entries WHERE gl LIKE '%/113202'";
     assert_eq!(admin.query_one(penalty, &[]).await.unwrap().get::<_, i64>(0), 0);
-    assert_clean_audit(&admin).await;
+    assert_clean_audit(&world).await;
 }
 
 #[tokio::test]
@@ -94,5 +93,5 @@ async fn reverses_repayment_and_disbursement_with_approval() {
     assert_eq!(reverse(&disbursement).await.status, 201);
     until_open(&world, &admin, date(2026, 2, 14)).await;
     assert_eq!((world.balance(&account).await, world.balance(&loan).await), (0, 0));
-    assert_clean_audit(&admin).await;
+    assert_clean_audit(&world).await;
 }

@@ -78,7 +78,7 @@ async fn settles_overdraft_and_deposit_interest_separately() {
     let admin = world.units[0].postgres.admin().await;
     Teller::new(&admin, date(2026, 3, 18)).await;
     let account = world.account(0, 0, -2_000_000).await;
-    for (action, minor, next) in [("withdrawals", 1_000_000, 19), ("deposits", 73_000_000, 21)] {
+    for (action, minor, next) in [("cash-withdrawals", 1_000_000, 19), ("deposits", 73_000_000, 21)] {
         let posted = world
             .post(&format!("/v1/accounts/{account}/{action}"), &fresh_key(), json!({"amount": amount(minor)}))
             .await;
@@ -110,8 +110,8 @@ async fn back_valued_debit_needs_funds_on_every_day_since() {
     };
     assert_eq!(post("deposits", json!({"amount": amount(1_000_000)})).await.status, 201);
     let debit = |minor| json!({"amount": amount(minor), "value_day": "2026-03-10"});
-    assert_eq!(post("withdrawals", debit(101)).await.brief(), (422, "account.insufficient_funds"));
-    assert_eq!(post("withdrawals", debit(100)).await.status, 201);
+    assert_eq!(post("cash-withdrawals", debit(101)).await.brief(), (422, "account.insufficient_funds"));
+    assert_eq!(post("cash-withdrawals", debit(100)).await.status, 201);
     let transfer = json!({"to": payee, "amount": amount(1), "value_day": "2026-03-11"});
     assert_eq!(post("transfers", transfer).await.brief(), (422, "account.insufficient_funds"));
 }
