@@ -21,7 +21,7 @@ SETTINGS = ("shared_buffers", "fsync", "full_page_writes", "wal_level", "synchro
 BUFFERS_MB = 1024
 DATA_CENTERS, SLOTS = ("chengdu-1", "chengdu-2", "guiyang-1"), 16384
 # Above the capacity of two cores.
-MIX_RATE, MIX_ACCOUNTS = 6000, 3000
+MIX_RATE, MIX_ACCOUNTS, MIX_CONCURRENCY = 6000, 3000, 64
 # The credits of an interval, and their latency if the text of a transfer is the time of its request.
 CREDITS = """
     SELECT count(*), coalesce(percentile_cont(0.99) WITHIN GROUP (
@@ -139,7 +139,8 @@ class ShippedBank(Bank):
         """Returns the operations per second that reach a final outcome under the default mix of `load`, and their CPU time."""
         self._drain()
         journal = self.data.with_name("mix.jsonl")
-        client = self._tools("load", "--accounts", MIX_ACCOUNTS, "--rate", MIX_RATE, "--duration", f"{seconds:.0f}s", "--journal", journal, "-o", "json",
+        client = self._tools("load", "--accounts", MIX_ACCOUNTS, "--concurrency", MIX_CONCURRENCY, "--rate", MIX_RATE,
+                             "--duration", f"{seconds:.0f}s", "--journal", journal, "-o", "json",
                              stderr=subprocess.PIPE)
         # The first progress line follows two seconds after the accounts are opened.
         earlier = next(int(line.split()[2]) for line in client.stderr if " started, " in line)

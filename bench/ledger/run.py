@@ -111,7 +111,7 @@ def behavior_at_limits(ours, peak, mix_peak, args):
     """Latency near the peak, a minute of overload, and the loss of a data center."""
     paced = ours.transfers("transfers", 510, 2 * args.seconds, PACE * peak)
     epochs, memory_before = ours.epochs(), ours.memory_mib()
-    overload = ours.transfers("transfers", 6000, 60, 2 * peak)
+    overload = ours.transfers("transfers", 3000, 60, 2 * peak)
     share, failovers = overload["credits_per_second"] / peak, ours.epochs() - epochs
     progress(f"  paced {paced}\n  overload {overload}")
     drill = ours.data_center_loss(mix_peak / 2)

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use serde_json::json;
 
 use crate::end_of_day::{self, CutOff};
-use crate::load::{Options, RetryPolicy};
+use crate::load::Options;
 use crate::operations::Journal;
 use crate::verify::{self, UnitSource};
 use crate::workload::{self, Mix};
@@ -48,7 +48,7 @@ async fn run_workload() -> Result<Findings, Failure> {
     let out_of_order = || Failure::usage("`start` must be sent first, and only once");
     let WorkloadRequest::Start(spec) = receive().await? else { return Err(out_of_order()) };
     let WorkloadSpec { environment, journal, run, rate, keys, seed, lossy } = *spec;
-    let options = Options { environment, journal, run, rate, seed, retry: RetryPolicy::default() };
+    let options = Options { run, ..Options::new(environment, journal, rate, seed) };
     // Losing one leg of a cross-unit transfer would be a violation until its correction is posted.
     let load = workload::start(&options, keys, if lossy { Mix::PAYMENTS } else { Mix::default() }).await?;
     let mut cut_off = CutOff::default();

@@ -84,6 +84,9 @@ struct LoadArgs {
     /// Accounts to open across all units
     #[arg(long, default_value_t = 300)]
     accounts: u32,
+    /// Concurrent requests per unit and gateway
+    #[arg(long, default_value_t = load::CONCURRENCY, value_parser = clap::builder::RangedU64ValueParser::<usize>::new().range(1..=4096))]
+    concurrency: usize,
     /// Weights of within and across (transfers within and across units), payments (interbank), deposits, withdrawals,
     /// reversals, holds, captures, releases and reads [default: all kinds]
     #[arg(long, value_name = "KIND=WEIGHT,...")]
@@ -147,7 +150,10 @@ impl Cli {
             .clone()
             .unwrap_or_else(|| journal::default_path(&environment.data, &self.application));
         eprintln!("opening accounts; the journal is {}", path.display());
-        let options = load::Options::new(environment, path, args.rate, args.seed);
+        let options = load::Options {
+            concurrency: args.concurrency,
+            ..load::Options::new(environment, path, args.rate, args.seed)
+        };
         let load = workload::start(&options, args.accounts, args.mix.unwrap_or_default()).await?;
         let report_progress = async {
             while !load.has_failed() {

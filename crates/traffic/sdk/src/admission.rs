@@ -13,6 +13,8 @@ const WINDOW: Duration = Duration::from_secs(1);
 const LATENCY_TARGET: Duration = Duration::from_millis(500);
 /// Consecutive windows with a standing queue before requests are rejected.
 const WINDOWS_BEFORE_LIMIT: u32 = 3;
+/// After a sustained overload, the limit outlasts the difference in calm windows, so that it does not oscillate.
+const WINDOWS_MAX: u32 = 8;
 /// Enough to fill batches, and for a few slow requests not to look like a queue.
 const LIMIT_MIN: u64 = 64;
 
@@ -31,50 +33,73 @@ struct State {
 #[derive(Debug)]
 struct Window {
     start: Instant,
-    completed: u64,
-    arrivals: u64,
-    /// The sum of the requests in flight that each arrival found.
-    in_flight_sum: u64,
+    completed: u32,
+    /// The sum of the completed requests' latencies.
+    latency: Duration,
+    peak_in_flight: u64,
     has_rejected: bool,
 }
 
 /// An admitted request, until it is dropped.
-pub(crate) struct Permit(Arc<Mutex<State>>);
+pub(crate) struct Permit {
+    state: Arc<Mutex<State>>,
+    admitted: Instant,
+}
 
 impl Admission {
     /// Returns `None` if the request must be rejected.
     pub(crate) fn admit(&self, now: Instant) -> Option<Permit> {
         let state = &mut *lock(&self.0);
         if let Some(window) = state.window.take_if(|window| now - window.start >= WINDOW) {
-            let capacity =
-                u128::from(window.completed) * LATENCY_TARGET.as_micros() / (now - window.start).as_micros();
-            let capacity = u64::try_from(capacity).unwrap_or(u64::MAX).max(LIMIT_MIN);
-            let is_saturated = window.completed > 0
-                && (window.has_rejected || window.in_flight_sum / window.arrivals > capacity);
-            state.saturated_windows =
-                if is_saturated { state.saturated_windows.saturating_add(1) } else { 0 };
-            state.limit = (state.saturated_windows >= WINDOWS_BEFORE_LIMIT).then_some(capacity);
+            state.evaluate(&window, now - window.start);
         }
-        let new = Window { start: now, completed: 0, arrivals: 0, in_flight_sum: 0, has_rejected: false };
+        let new = Window {
+            start: now,
+            completed: 0,
+            latency: Duration::ZERO,
+            peak_in_flight: 0,
+            has_rejected: false,
+        };
         let window = state.window.get_or_insert(new);
-        window.arrivals += 1;
-        window.in_flight_sum += state.in_flight;
         if state.limit.is_some_and(|limit| state.in_flight >= limit) {
             window.has_rejected = true;
             return None;
         }
         state.in_flight += 1;
-        Some(Permit(Arc::clone(&self.0)))
+        window.peak_in_flight = window.peak_in_flight.max(state.in_flight);
+        Some(Permit { state: Arc::clone(&self.0), admitted: now })
+    }
+}
+
+impl State {
+    fn evaluate(&mut self, window: &Window, elapsed: Duration) {
+        let capacity = u128::from(window.completed) * LATENCY_TARGET.as_micros() / elapsed.as_micros();
+        let capacity = u64::try_from(capacity).unwrap_or(u64::MAX).max(LIMIT_MIN);
+        let is_queueing =
+            window.latency > LATENCY_TARGET * window.completed && window.peak_in_flight > capacity;
+        self.saturated_windows = match self.saturated_windows {
+            _ if window.completed == 0 => 0,
+            count if window.has_rejected || is_queueing => (count + 1).min(WINDOWS_MAX),
+            count @ WINDOWS_BEFORE_LIMIT.. => count - 1,
+            _ => 0,
+        };
+        self.limit = (self.saturated_windows >= WINDOWS_BEFORE_LIMIT).then_some(capacity);
+    }
+}
+
+impl Permit {
+    /// Records the request's latency. A request that is cancelled does not count as completed.
+    pub(crate) fn complete(self, now: Instant) {
+        if let Some(window) = &mut lock(&self.state).window {
+            window.completed += 1;
+            window.latency += now - self.admitted;
+        }
     }
 }
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        let state = &mut *lock(&self.0);
-        state.in_flight -= 1;
-        if let Some(window) = &mut state.window {
-            window.completed += 1;
-        }
+        lock(&self.state).in_flight -= 1;
     }
 }
 
@@ -94,7 +119,7 @@ mod tests {
                 let before = queue.len();
                 queue.extend((0..arrivals).filter_map(|_| admission.admit(now)));
                 rejected += before + arrivals - queue.len();
-                queue.drain(..completions.min(queue.len()));
+                queue.drain(..completions.min(queue.len())).for_each(|permit| permit.complete(now));
             }
             (rejected, queue.len())
         };
@@ -110,16 +135,16 @@ mod tests {
 
     #[test]
     fn limits_a_queue_that_drains_in_large_batches() {
-        let (admission, mut now, mut queue) = (Admission::default(), Instant::now(), Vec::new());
+        let (admission, mut now, mut queue) = (Admission::default(), Instant::now(), Vec::<Permit>::new());
         let mut rejected = 0;
-        for tick in 0..600 {
+        for tick in 0..500 {
             now += Duration::from_millis(10);
-            if tick % 100 == 50 {
-                queue.drain(..queue.len().min(1_000));
+            if tick % 100 == 90 {
+                queue.drain(..).for_each(|permit| permit.complete(now));
             }
             let before = queue.len();
-            queue.extend((before..2_000).filter_map(|_| admission.admit(now)));
-            rejected += 2_000 - queue.len();
+            queue.extend((before..1_000).filter_map(|_| admission.admit(now)));
+            rejected += 1_000 - queue.len();
         }
         assert!(rejected > 0 && queue.len() <= 500, "{rejected} {}", queue.len());
     }

@@ -109,7 +109,7 @@ pub(crate) async fn enter(
         let detail = "the unit is at its capacity; retry later with the same key";
         Rejection(Problem::new(Code::RateLimited, detail).with_retry_after(1))
     };
-    let _permit =
+    let permit =
         if is_internal { None } else { Some(unit.admission.admit(Instant::now()).ok_or_else(overloaded)?) };
     let log = tracing::info_span!("request", trace = trace(request.headers()), unit = %unit.name());
     let context = state.context(unit, Epoch(epoch));
@@ -122,6 +122,9 @@ pub(crate) async fn enter(
         request.extensions_mut().insert(context);
     }
     let mut response = traced(request, next, log).await;
+    if let Some(permit) = permit {
+        permit.complete(Instant::now());
+    }
     if let Some(scope) = key_scope {
         response.headers_mut().insert(HEADER_KEY_SCOPE, scope);
     }

@@ -10,8 +10,8 @@ use std::sync::Arc;
 use axum::extract::{FromRequestParts, MatchedPath};
 use dujiang_bank_domain::AccountNumber;
 use dujiang_sdk::{
-    Authenticated, Code, Failure, Rejection, Reply, RequestKey, StoredResponse, Transaction, TransactionBody,
-    UnitContext,
+    Authenticated, Code, Failure, Problem, Rejection, Reply, RequestKey, StoredResponse, Transaction,
+    TransactionBody, UnitContext,
 };
 use http::Uri;
 use http::request::Parts;
@@ -22,9 +22,9 @@ use uuid::Uuid;
 use super::state::ApiState;
 use crate::common::errors::internal_error;
 use crate::common::input::{self, Routing};
-use crate::engine::instruction::{InstructionResult, PostingInstruction};
+use crate::engine::instruction::{InstructionKind, InstructionResult, PostingInstruction};
 use crate::engine::lookup::Account;
-use crate::operations::payments::hold_batch::HoldCommand;
+use crate::operations::payments::hold_batch::{HoldAction, HoldCommand};
 use crate::policy::lookup;
 use crate::policy::principal::{Mode, Principal, PrincipalType, Resource, caller_name, denied};
 use crate::policy::scope::Scope;
@@ -173,7 +173,20 @@ impl Access {
     /// Submits a command on holds, which its batch authorizes.
     pub(super) async fn submit_hold(&self, command: HoldCommand) -> Result<Reply, Failure> {
         self.deny_officer()?;
+        if let HoldAction::Capture { to, .. } = command.action {
+            self.require_capacity(&InstructionKind::transfer(self.unit(), command.account, to))?;
+        }
         self.state.holds.submit(&self.context, (self.principal.clone(), command)).await
+    }
+
+    /// Rejects a transfer to a unit for which too many are waiting, before it costs any database work.
+    fn require_capacity(&self, kind: &InstructionKind) -> Result<(), Failure> {
+        if matches!(kind, InstructionKind::Transfer { to, same_unit: false, .. } if self.unit().is_congested(to.slot()))
+        {
+            let detail = "too many transfers are waiting for the payee's unit; retry later with the same key";
+            return Err(Failure::Rejected(Problem::new(Code::RateLimited, detail).with_retry_after(1)));
+        }
+        Ok(())
     }
 
     /// Only tasks pass an officer's limits.
@@ -208,6 +221,7 @@ impl Access {
         order: PostingInstruction,
         value_day: Option<Date>,
     ) -> Result<Reply, Failure> {
+        self.require_capacity(&order.kind)?;
         if !self.is_officer() && value_day.is_none() {
             return self.state.postings.submit(&self.context, (self.principal.clone(), order)).await?.reply();
         }
@@ -225,9 +239,16 @@ impl Access {
         orders: Vec<PostingInstruction>,
     ) -> Result<Vec<Result<Submission, Failure>>, Failure> {
         if !self.is_officer() {
-            let orders = orders.into_iter().map(|order| (self.principal.clone(), order)).collect();
-            let responses = self.state.postings.submit_all(&self.context, orders).await;
-            return Ok(responses.into_iter().map(|response| response.map(Submission::Decided)).collect());
+            let checks: Vec<_> = orders.iter().map(|order| self.require_capacity(&order.kind)).collect();
+            let admitted = orders.into_iter().zip(&checks).filter(|(_, check)| check.is_ok());
+            let admitted = admitted.map(|(order, _)| (self.principal.clone(), order)).collect();
+            let mut responses = self.state.postings.submit_all(&self.context, admitted).await.into_iter();
+            let mut next =
+                || responses.next().unwrap_or_else(|| Err(Failure::internal("an instruction has no result")));
+            return Ok(checks
+                .into_iter()
+                .map(|check| check.and_then(|()| next()).map(Submission::Decided))
+                .collect());
         }
         if orders.len() > OFFICER_BATCH_MAX {
             let detail =

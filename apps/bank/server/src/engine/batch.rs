@@ -4,14 +4,14 @@ use std::collections::{BTreeSet, HashMap, HashSet};
 
 use dujiang_bank_domain::{AccountNumber, Money};
 use dujiang_sdk::{
-    Batch, BatchPlan, BoundStatement, Code, Failure, FencedConnection, IdempotencyRecords, Outbox, Problem,
-    Transaction, Unit, conflict_key,
+    Batch, BatchPlan, BoundStatement, Failure, FencedConnection, IdempotencyRecords, Outbox, Transaction,
+    conflict_key,
 };
 use tokio_postgres::Row;
 use uuid::Uuid;
 
 use super::decide::{Decisions, KeyUse, PriorPosting, decide};
-use super::instruction::{InstructionKind, InstructionResult, PostingInstruction};
+use super::instruction::{InstructionResult, PostingInstruction};
 use super::payee::PaymentQueue;
 use crate::common::rows::{currency_of, parse_account_number};
 use crate::ledger::locking::{LOCK_ACCOUNTS, LockedAccounts, TRY_LOCK_ACCOUNTS};
@@ -131,15 +131,7 @@ impl Batch for PostingEngine {
                 owner: accounts.owner(instruction.subject()),
             });
         }
-        let mut denied = denials(&tx, Mode::Write, &uses).await?;
-        for (index, instruction) in instructions.iter().enumerate() {
-            // A retry of an executed request still gets its original response.
-            if let Some(problem) = congestion(connection.unit(), instruction)
-                && !used_keys.contains_key(instruction.key.as_str())
-            {
-                denied.entry(index).or_insert(problem);
-            }
-        }
+        let denied = denials(&tx, Mode::Write, &uses).await?;
         let mut decisions = decide(
             &mut accounts,
             &used_keys,
@@ -156,13 +148,6 @@ impl Batch for PostingEngine {
     fn statements(writes: &Writes) -> Vec<BoundStatement<'_>> {
         writes.statements()
     }
-}
-
-/// The rejection of a transfer to a unit for which too many are waiting.
-pub(crate) fn congestion(unit: &Unit, instruction: &PostingInstruction) -> Option<Problem> {
-    let detail = "too many transfers are waiting for the payee's unit; retry later with the same key";
-    matches!(instruction.kind, InstructionKind::Transfer { to, same_unit: false, .. } if unit.is_congested(to.slot()))
-        .then(|| Problem::new(Code::RateLimited, detail).with_retry_after(1))
 }
 
 /// Accounts that exist and could not be locked, or are fenced.

@@ -21,9 +21,9 @@ use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-/// Concurrent requests per unit and gateway. Without a limit, a backlog on a busy machine starts so many TLS handshakes
+/// Default concurrent requests per unit and gateway. Without a limit, a backlog on a busy machine starts so many TLS handshakes
 /// that all of them time out, and it never drains.
-const CONCURRENCY: usize = 16;
+pub const CONCURRENCY: usize = 16;
 /// Exponential backoff between attempts, short relative to a failover.
 const BACKOFF_MIN: Duration = Duration::from_millis(50);
 const BACKOFF_MAX: Duration = Duration::from_secs(1);
@@ -94,6 +94,7 @@ pub struct Client {
     permits: Arc<Mutex<Permits>>,
     journal: Option<Arc<JournalWriter>>,
     attempts: u32,
+    concurrency: usize,
 }
 
 impl Client {
@@ -119,7 +120,13 @@ impl Client {
             permits: Arc::default(),
             journal,
             attempts: retry.attempts,
+            concurrency: CONCURRENCY,
         })
+    }
+
+    /// Sets the concurrent requests per unit and gateway.
+    pub(super) fn with_concurrency(self, concurrency: usize) -> Self {
+        Self { concurrency, ..self }
     }
 
     /// A client with the same journal and its own connections.
@@ -205,7 +212,7 @@ impl Client {
             (0..gateways.len()).map(|offset| &gateways[(gateway_index + offset) % gateways.len()])
         {
             let (lane, new) =
-                ((unit.clone(), candidate.dc.clone()), || Arc::new(Semaphore::new(CONCURRENCY)));
+                ((unit.clone(), candidate.dc.clone()), || Arc::new(Semaphore::new(self.concurrency)));
             let permits = Arc::clone(lock(&self.permits).entry(lane).or_insert_with(new));
             let _permit = permits.acquire().await;
             match self.send(candidate, key, request).await {

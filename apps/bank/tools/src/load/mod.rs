@@ -5,5 +5,5 @@
 mod client;
 mod scheduler;
 
-pub use client::{Client, HttpRequest, RetryPolicy};
+pub use client::{CONCURRENCY, Client, HttpRequest, RetryPolicy};
 pub use scheduler::{ClientRequest, Generator, Load, Options, Progress};

@@ -13,7 +13,7 @@ use dujiang_service::lock;
 use tokio::task::{JoinError, JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
 
-use super::client::{Client, HttpRequest, RetryPolicy};
+use super::client::{CONCURRENCY, Client, HttpRequest, RetryPolicy};
 
 /// Enough for all units to be held for several seconds at 300 operations per second.
 const IN_FLIGHT_MAX: usize = 4_096;
@@ -56,12 +56,22 @@ pub struct Options {
     pub seed: u64,
     /// Limits of one operation.
     pub retry: RetryPolicy,
+    /// Concurrent requests per unit and gateway.
+    pub concurrency: usize,
 }
 
 impl Options {
     /// Options for a new run with the default retry policy.
     pub fn new(environment: Environment, journal: PathBuf, rate: u32, seed: u64) -> Self {
-        Self { environment, journal, run: new_run(), rate, seed, retry: RetryPolicy::default() }
+        Self {
+            environment,
+            journal,
+            run: new_run(),
+            rate,
+            seed,
+            retry: RetryPolicy::default(),
+            concurrency: CONCURRENCY,
+        }
     }
 
     /// Starts the run's section of the journal and returns its client.
@@ -70,7 +80,8 @@ impl Options {
             return Err(Failure::usage("the rate must be at least 1"));
         }
         let journal = JournalWriter::open(&self.journal, &self.run, self.seed)?;
-        Client::new(&self.environment, Some(Arc::new(journal)), self.retry)
+        Ok(Client::new(&self.environment, Some(Arc::new(journal)), self.retry)?
+            .with_concurrency(self.concurrency))
     }
 }
 

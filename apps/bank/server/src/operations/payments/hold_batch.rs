@@ -15,7 +15,7 @@ use uuid::Uuid;
 
 use super::holds::{Hold, HoldState, LOCK_HOLDS, TRY_LOCK_HOLDS, not_found};
 use crate::common::errors::internal_error;
-use crate::engine::batch::{Writes, congestion};
+use crate::engine::batch::Writes;
 use crate::engine::decide::Decisions;
 use crate::engine::instruction::{InstructionKind, PostingInstruction};
 use crate::ledger::locking::{LOCK_ACCOUNTS, LockedAccounts, TRY_LOCK_ACCOUNTS};
@@ -187,7 +187,7 @@ impl Batch for HoldEngine {
             } else if used_keys.contains(&key) {
                 Err(Failure::Rejected(RequestKey::reused()))
             } else {
-                state.execute(command)?
+                Ok(state.execute(command)?)
             });
         }
         let BatchState { accounts, decisions, placed, ended, .. } = state;
@@ -231,11 +231,8 @@ impl BatchState<'_> {
             && command.accounts(self.unit).all(|number| self.accounts.owner(number).is_some())
     }
 
-    /// Executes a command whose key is unused, and records the outcome. The outer error fails the batch.
-    fn execute(
-        &mut self,
-        HoldCommand { key, account, action }: &HoldCommand,
-    ) -> Result<Result<Reply, Failure>, Failure> {
+    /// Executes a command whose key is unused, and records the outcome.
+    fn execute(&mut self, HoldCommand { key, account, action }: &HoldCommand) -> Result<Reply, Failure> {
         let result = match action {
             HoldAction::Place { amount, seconds, text } => self.place(key, *account, *amount, *seconds, text),
             HoldAction::Capture { hold, to, amount, text } => self
@@ -247,14 +244,10 @@ impl BatchState<'_> {
         };
         let outcome = match result {
             Ok(response) => self.decisions.records.add(key, response),
-            // Backpressure must not occupy the key.
-            Err(Failure::Rejected(problem)) if problem.code == Code::RateLimited => {
-                return Ok(Err(Failure::Rejected(problem)));
-            }
             Err(Failure::Rejected(problem)) => self.decisions.records.reject(key, &problem)?,
             Err(failure) => return Err(failure),
         };
-        Ok(Ok(Reply { outcome, replayed: false }))
+        Ok(Reply { outcome, replayed: false })
     }
 
     fn place(
@@ -319,9 +312,6 @@ impl BatchState<'_> {
         let (kind, text) =
             (InstructionKind::transfer(self.unit, from, to), if text.is_empty() { &hold.text } else { text });
         let instruction = PostingInstruction::new(key.as_str(), kind, amount, text);
-        if let Some(problem) = congestion(self.unit, &instruction) {
-            return Err(Failure::Rejected(problem));
-        }
         self.change_held(from, -held.minor)?;
         match self.decisions.execute(
             &mut self.accounts,
