@@ -85,13 +85,15 @@ class Bank(Dujiang):
     def _numbers(self, unit):
         return self.data.with_name(f"accounts-{unit}")
 
-    def _tools(self, *args, stderr=None):
-        command = [self.program.with_name("dujiang-bank-tools"), *args, "--data", self.data]
+    def _tools(self, *args, stderr=None, niceness=0):
+        command = ["nice", "-n", niceness, self.program.with_name("dujiang-bank-tools"), *args, "--data", self.data]
         return subprocess.Popen([str(word) for word in command], stdout=subprocess.PIPE, stderr=stderr, text=True)
 
     def _saturate(self, kind, connections, seconds, *pace):
         gateways = [json.loads((self.data / "dc" / home / "units.json").read_text())["gateway"] for home in self._homes.values()]
-        return self._tools("saturate", kind, ",".join(gateways), ",".join(str(self._numbers(unit)) for unit in self._homes), connections, seconds, *pace)
+        numbers = ",".join(str(self._numbers(unit)) for unit in self._homes)
+        # A paced client must keep its schedule while the platform saturates the CPUs. Raising the priority needs root.
+        return self._tools("saturate", kind, ",".join(gateways), numbers, connections, seconds, *pace, niceness=-10 if pace else 0)
 
     def load(self, kind, connections, seconds, *pace):
         """Runs `saturate`. Returns its statistics and the CPU time per operation."""
@@ -134,6 +136,10 @@ class ShippedBank(Bank):
         credits = sum(count for count, _ in self._query(CREDITS.format(start, end)))
         p99_ms = max(p99 for _, p99 in self._query(CREDITS.format(start + CONNECTING_S, time.time()))) if pace else None
         return {**stats, "credits_per_second": credits / (end - start), "credit_p99_ms": p99_ms, "peak_memory_mib": peak_memory_mib, "cpu": timer.each(credits)}
+
+    def probe(self, seconds):
+        """Starts a light client whose response times do not include the load generator's own queue."""
+        return self._saturate("transfers", 60, seconds, 10)
 
     def default_mix(self, seconds):
         """Returns the operations per second that reach a final outcome under the default mix of `load`, and their CPU time."""

@@ -96,7 +96,7 @@ error_codes! {
         TokenRequired = "token.required", 401, "An access token is required";
         TokenInvalid = "token.invalid", 401, "The access token is not valid";
         ApiKeyInvalid = "api.key_invalid", 401, "A valid API key is required";
-        RateLimited = "api.rate_limited", 429, "The subscription's rate limit is exceeded; the request was not executed";
+        RateLimited = "api.rate_limited", 429, "A rate limit or the capacity is exceeded; the request was not executed";
         SessionRequired = "session.required", 401, "Sign in first";
         /// Also returned for a disabled user.
         InvalidCredentials = "session.invalid_credentials", 401, "Invalid user name or password";
