@@ -9,8 +9,8 @@ use deadpool::Runtime;
 use deadpool::managed::{
     self, Metrics, Object, PoolError, QueueMode, RecycleError, RecycleResult, TimeoutType, Timeouts,
 };
-use dujiang_api::Code;
 use dujiang_api::units_file::LocalUnit;
+use dujiang_api::{Code, UnitId};
 use dujiang_pki::postgres::Tls;
 use dujiang_pki::{Keyring, credential_name};
 use dujiang_service::lock;
@@ -129,9 +129,22 @@ impl SlowStart {
 }
 
 pub(crate) struct SessionManager {
+    /// Without the password.
     config: Config,
+    keyring: Keyring,
+    /// The password's unit and name in the keyring.
+    credential: (UnitId, String),
     tls: Tls,
     limiter: Arc<SlowStart>,
+}
+
+impl SessionManager {
+    /// Reads the password for each connection, because a rotation can reach the units file before the keyring's file.
+    fn config(&self) -> Config {
+        let ((unit, name), mut config) = (&self.credential, self.config.clone());
+        config.password(self.keyring.reloaded().password(unit, name));
+        config
+    }
 }
 
 impl managed::Manager for SessionManager {
@@ -140,7 +153,7 @@ impl managed::Manager for SessionManager {
 
     async fn create(&self) -> Result<Session, tokio_postgres::Error> {
         // Boxed: connecting is rare, and its large future would be part of every request's.
-        Box::pin(Session::connect(&self.config, &self.tls)).await
+        Box::pin(async { Session::connect(&self.config(), &self.tls).await }).await
     }
 
     async fn recycle(&self, session: &mut Session, _: &Metrics) -> RecycleResult<tokio_postgres::Error> {
@@ -161,7 +174,6 @@ impl Pool {
             .port(entry.port)
             .dbname(&entry.database)
             .user(&entry.role)
-            .password(secret.password(&entry.unit, &credential_name(&entry.role, entry.password_generation)))
             .application_name(application_name)
             .options(SETTINGS)
             .connect_timeout(TCP_CONNECT_MAX)
@@ -173,7 +185,15 @@ impl Pool {
         let timeouts =
             Timeouts { wait: Some(WAIT_MAX), create: Some(CONNECT_MAX), recycle: Some(CONNECT_MAX) };
         let limiter = Arc::new(SlowStart(Mutex::new(Window::initial())));
-        let sessions = managed::Pool::builder(SessionManager { config, tls, limiter: Arc::clone(&limiter) })
+        let credential = (entry.unit.clone(), credential_name(&entry.role, entry.password_generation));
+        let manager = SessionManager {
+            config,
+            keyring: secret.clone(),
+            credential,
+            tls,
+            limiter: Arc::clone(&limiter),
+        };
+        let sessions = managed::Pool::builder(manager)
             .max_size(SESSIONS_MAX)
             .timeouts(timeouts)
             .queue_mode(QueueMode::Lifo)
@@ -235,6 +255,25 @@ mod tests {
 
     fn expire_interval(limiter: &SlowStart) {
         limiter.0.lock().unwrap().grown_at = Instant::now().checked_sub(GROW_INTERVAL).unwrap();
+    }
+
+    #[cfg(feature = "testing")]
+    #[test]
+    fn uses_a_password_that_arrives_after_the_units_file() {
+        let entry = serde_json::json!({"unit": "unit-1", "application": "app", "host": "127.0.0.1", "port": 1,
+            "database": "app", "role": "app", "password_generation": 1, "slots": [], "home": true});
+        let entry: LocalUnit = serde_json::from_value(entry).unwrap();
+        let (master, file) = (Keyring::new(b"key"), tempfile::NamedTempFile::new().unwrap());
+        let write = |generation| {
+            let keys = master.export([(&entry.unit, &dujiang_api::AppId::new("app").unwrap(), generation)]);
+            std::fs::write(&file, serde_json::to_vec(&keys).unwrap()).unwrap();
+        };
+        write(0);
+        let pool =
+            Pool::new(&entry, &Keyring::read(file.path()).unwrap(), crate::testing::database_tls(), "test");
+        write(1);
+        let expected = master.password(&entry.unit, "app/1");
+        assert_eq!(pool.sessions.manager().config().get_password(), Some(expected.as_bytes()));
     }
 
     #[tokio::test]

@@ -181,7 +181,7 @@ impl Units {
     }
 
     fn unit_of(&self, entry: LocalUnit) -> Unit {
-        let pool = Pool::new(&entry, &self.0.secret.reloaded(), self.0.tls.clone(), &self.0.application_name);
+        let pool = Pool::new(&entry, &self.0.secret, self.0.tls.clone(), &self.0.application_name);
         Unit::new(entry, pool, Arc::default(), OnceLock::new())
     }
 

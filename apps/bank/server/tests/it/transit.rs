@@ -309,7 +309,7 @@ async fn batch_decides_each_message_once() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn full_backlog_refuses_only_new_transfers_to_its_destination() {
+async fn full_backlog_rejects_only_transfers_to_its_destination() {
     let world = World::new(2).await;
     let (payer, local, remote) =
         (world.account(0, 1_000_000, 0).await, world.account(0, 0, 0).await, world.account(1, 0, 0).await);
@@ -324,10 +324,13 @@ async fn full_backlog_refuses_only_new_transfers_to_its_destination() {
         (world.transfer_once(&fresh_key(), &payer, &remote, 1).await.status == 429).then_some(())
     })
     .await;
-    assert_eq!(world.transfer_once(&first, &payer, &remote, 1).await.status, 202, "a retry is replayed");
+    let retry = world.transfer_once(&first, &payer, &remote, 1).await;
+    assert_eq!(retry.status, 429, "shedding precedes the lookup of the key");
     assert_eq!(world.transfer_once(&fresh_key(), &payer, &local, 1).await.status, 201);
     world.gateway.stall_messages(false);
     let sent = 1_000_000 - 1 - world.balance(&payer).await;
     wait_for("the backlog to drain", || async { (world.balance(&remote).await == sent).then_some(()) }).await;
+    assert_eq!(world.transfer(&first, &payer, &remote, 1).await.status, 202);
+    assert_eq!(world.balance(&payer).await, 1_000_000 - 1 - sent, "the retry is replayed");
     assert_eq!(world.transfer(&fresh_key(), &payer, &remote, 1).await.status, 202);
 }

@@ -151,9 +151,20 @@ async fn agent_watch_omits_the_status_of_other_hosts_units() {
     }
     request_move(&server, "b").await;
     fleet.until(&server, "moved", |unit| unit.status.home == dc("b")).await;
-    assert_eq!(own.next().await.unwrap().data["status"]["phase"]["name"], "holding");
+    // Every agent receives the new host, which therefore ends the comparison.
     server.put("/v1/hosts/a3", &host("a", "127.0.11.3", false)).await;
-    assert_eq!(other.next().await.unwrap().data["metadata"]["name"], "a3");
+    let unit_phases = async |mut reader: Reader| {
+        let mut phases = Vec::new();
+        loop {
+            let data = reader.next().await.unwrap().data;
+            if data["metadata"]["name"] == "a3" {
+                return phases;
+            }
+            phases.extend((data["kind"] == "Unit").then(|| data["status"]["phase"]["name"].to_string()));
+        }
+    };
+    assert!(unit_phases(own).await.contains(&json!("holding").to_string()));
+    assert_eq!(unit_phases(other).await, [""; 0]);
 }
 
 #[tokio::test]

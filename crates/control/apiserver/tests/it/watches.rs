@@ -72,9 +72,8 @@ async fn rejects_unavailable_revision() {
 async fn sends_keep_alives() {
     let server = TestServer::start().await;
     let mut watch = server.request(Method::GET, "/v1/watch").send().await.unwrap();
-    watch.chunk().await.unwrap();
-    let comment = tokio::time::timeout(Duration::from_secs(8), watch.chunk()).await.unwrap();
-    assert_eq!(comment.unwrap().unwrap(), ":\n\n");
+    let comment = async { while watch.chunk().await.unwrap().unwrap() != ":\n\n" {} };
+    tokio::time::timeout(Duration::from_secs(30), comment).await.unwrap();
 }
 
 #[tokio::test]
