@@ -209,7 +209,8 @@ CREATE TABLE payments_in (
     debtor text NOT NULL,
     end_to_end_id text NOT NULL,
     -- The debtor bank's reference, for reconciliation.
-    transaction_id text
+    transaction_id text,
+    uetr text COLLATE "C" UNIQUE
 );
 
 -- The rates applied to each currency exchange; null on the CNY side.

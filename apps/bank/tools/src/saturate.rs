@@ -66,6 +66,9 @@ struct Stats {
     rejected: u64,
     failed: u64,
     latency: LatencyHistogram,
+    /// Response times from sending, of 429s and of all other responses.
+    shed: LatencyHistogram,
+    served: LatencyHistogram,
 }
 
 /// The gateway under load.
@@ -89,7 +92,7 @@ struct Schedule {
     seconds: Duration,
 }
 
-/// Runs the benchmark and returns `{done, rejected, failed, seconds, p50_ms, p99_ms}`.
+/// Runs the benchmark and returns `{done, rejected, failed, seconds, p50_ms, p99_ms, shed, served}`.
 pub async fn run(args: &Args, environment: &Environment) -> Result<Value, Failure> {
     saturate(args, environment.credentials.clone())
         .await
@@ -123,11 +126,12 @@ async fn saturate(args: &Args, credentials: Credentials) -> Result<Value, Box<dy
     for client in clients {
         local.run_until(client).await??;
     }
-    let Stats { done, rejected, failed, latency } = counts.take();
+    let Stats { done, rejected, failed, latency, shed, served } = counts.take();
     let (Latency { p50_ms, p99_ms, .. }, seconds) =
         (latency.percentiles(), started_at.elapsed().as_secs_f64());
     Ok(
-        json!({"done": done, "rejected": rejected, "failed": failed, "seconds": seconds, "p50_ms": p50_ms, "p99_ms": p99_ms}),
+        json!({"done": done, "rejected": rejected, "failed": failed, "seconds": seconds, "p50_ms": p50_ms, "p99_ms": p99_ms,
+            "shed": shed.percentiles(), "served": served.percentiles()}),
     )
 }
 
@@ -189,8 +193,10 @@ async fn client(
                 ("POST", format!("/v1/accounts/{from}/bulk-transfers"))
             }
         };
+        let sent = Instant::now();
         let status = http.send(method, &path, &body).await?;
-        let mut counts = totals.borrow_mut();
+        let counts = &mut *totals.borrow_mut();
+        if status == 429 { &mut counts.shed } else { &mut counts.served }.record(sent.elapsed());
         counts.latency.record(due.elapsed());
         due += schedule.interval.unwrap_or_default();
         match (status, kind) {

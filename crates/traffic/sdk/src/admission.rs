@@ -11,7 +11,7 @@ use dujiang_service::lock;
 
 const WINDOW: Duration = Duration::from_secs(1);
 const LATENCY_TARGET: Duration = Duration::from_millis(500);
-/// Consecutive windows with a standing queue before requests are rejected.
+/// Windows with a standing queue, less the calm ones among them, before requests are rejected.
 const WINDOWS_BEFORE_LIMIT: u32 = 3;
 /// After a sustained overload, the limit outlasts the difference in calm windows, so that it does not oscillate.
 const WINDOWS_MAX: u32 = 8;
@@ -80,8 +80,7 @@ impl State {
         self.saturated_windows = match self.saturated_windows {
             _ if window.completed == 0 => 0,
             count if window.has_rejected || is_queueing => (count + 1).min(WINDOWS_MAX),
-            count @ WINDOWS_BEFORE_LIMIT.. => count - 1,
-            _ => 0,
+            count => count.saturating_sub(1),
         };
         self.limit = (self.saturated_windows >= WINDOWS_BEFORE_LIMIT).then_some(capacity);
     }

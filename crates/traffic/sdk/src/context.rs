@@ -122,7 +122,8 @@ pub(crate) async fn enter(
         request.extensions_mut().insert(context);
     }
     let mut response = traced(request, next, log).await;
-    if let Some(permit) = permit {
+    // The application's own rejections are fast, and would inflate the estimated capacity.
+    if let Some(permit) = permit.filter(|_| response.status() != http::StatusCode::TOO_MANY_REQUESTS) {
         permit.complete(Instant::now());
     }
     if let Some(scope) = key_scope {

@@ -221,9 +221,7 @@ impl Pool {
 
     /// Opens a long-lived session outside the pool.
     pub(crate) async fn dedicated(&self) -> Result<Session, Failure> {
-        let SessionManager { config, tls, .. } = self.sessions.manager();
-        let connect = Box::pin(Session::connect(config, tls));
-        match tokio::time::timeout(CONNECT_MAX, connect).await {
+        match tokio::time::timeout(CONNECT_MAX, managed::Manager::create(self.sessions.manager())).await {
             Ok(session) => session.map_err(not_connected),
             Err(_) => Err(Failure::unavailable("timed out connecting to the database", None)),
         }

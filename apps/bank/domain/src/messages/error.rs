@@ -97,7 +97,7 @@ fault_codes! {
     /// The total differs from the declared sum.
     SumMismatch = "sum.mismatch", "AM10", "correct the control sum, or the amounts";
     /// Duplicate identifier within the message.
-    IdentifierDuplicate = "identifier.duplicate", "AM05", "use unique identifiers for each transfer";
+    IdentifierDuplicate = "identifier.duplicate", "AM05", "give each new file and transfer its own identifier";
     /// A day before the business day.
     DatePast = "date.past", "DT01", "request execution today or later";
     /// The date is too far in the future.

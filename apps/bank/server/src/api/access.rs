@@ -4,6 +4,7 @@
 //! private, and authorizes every read and write ([`crate::policy`]). Every write by an officer becomes a [`Task`], which passes
 //! limits and maker-checker ([`crate::tasks`]).
 
+use std::collections::HashMap;
 use std::ops::Deref;
 use std::sync::Arc;
 
@@ -155,6 +156,17 @@ impl Access {
             .write(&Guarded { access: self, mode: Mode::Write, work })
             .await
             .map_err(reject_unstorable)
+    }
+
+    /// Those of the accounts that the principal cannot debit now, with the reason.
+    pub(super) async fn debit_denials(
+        &self,
+        accounts: &[AccountNumber],
+    ) -> Result<HashMap<AccountNumber, Problem>, Failure> {
+        if accounts.is_empty() {
+            return Ok(HashMap::new());
+        }
+        self.context.read(&DebitDenials(&self.principal, accounts)).await
     }
 
     /// Runs an idempotent write on the account in the request path.
@@ -321,6 +333,22 @@ impl<W: TransactionBody> TransactionBody for Guarded<'_, W> {
     async fn run(&self, tx: &Transaction) -> Result<W::Output, Failure> {
         self.access.authorize_path(tx, self.mode).await?;
         self.work.run(tx).await
+    }
+}
+
+struct DebitDenials<'a>(&'a Principal, &'a [AccountNumber]);
+
+impl TransactionBody for DebitDenials<'_> {
+    type Output = HashMap<AccountNumber, Problem>;
+    async fn run(&self, tx: &Transaction) -> Result<Self::Output, Failure> {
+        let mut denials = HashMap::new();
+        for &account in self.1 {
+            match lookup::authorize(tx, self.0, Mode::Write, Resource::Account(account)).await {
+                Err(Failure::Rejected(problem)) => drop(denials.insert(account, problem)),
+                result => result?,
+            }
+        }
+        Ok(denials)
     }
 }
 

@@ -16,7 +16,7 @@ const BYTES_MAX: usize = 1 << 20;
 
 /// Credits incoming interbank payments (`pacs.008.001.08`) and returns a `pacs.002.001.10`.
 ///
-/// Each payment is credited once per debtor bank and `TxId`, or else `UETR`. One whose creditor account is in another unit is
+/// A unit credits each payment once, by debtor bank and `TxId` and by `UETR`. One whose creditor account is in another unit is
 /// reported as `PDNG`; send the same message to that account's path as well.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/pacs.008", tag = "messages",

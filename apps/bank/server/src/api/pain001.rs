@@ -1,6 +1,6 @@
 //! `pain.001` endpoint: executes each transfer of a customer's payment file independently.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashMap, HashSet};
 use std::sync::Arc;
 
 use axum::extract::{Path, State};
@@ -13,6 +13,7 @@ use dujiang_bank_domain::{AccountNumber, BankCode};
 use dujiang_sdk::{Failure, Problem, Rejection, XmlWrite};
 use jiff::civil::Date;
 use sha2::{Digest, Sha256};
+use uuid::Uuid;
 
 use super::access::{Access, Submission};
 use super::bulk_transfers::submit_each;
@@ -21,11 +22,12 @@ use super::state::ApiState;
 use super::xml::Xml;
 use crate::clearing::iso20022::{deterministic_id, domestic_number, message_header, narrative, one_line};
 use crate::common::input::{self, Amount};
-use crate::engine::instruction::PostingInstruction;
+use crate::engine::instruction::{InstructionResult, PostingInstruction};
 use crate::engine::payee::Payee;
 use crate::ledger::details::PaymentDetails;
-use crate::operations::payments::files::{FileDates, RegisterFile, ScheduleFile};
-use crate::operations::payments::status::{awaiting_approval, payment_status, scheduled};
+use crate::ledger::posting::PostingState;
+use crate::operations::payments::files::{EndedPostings, FileDates, RegisterFile, ScheduleFile};
+use crate::operations::payments::status::{awaiting_approval, ended, payment_status, scheduled};
 
 /// File size limit: about 5,000 transfers, or one second of work.
 const BYTES_MAX: usize = 4 << 20;
@@ -74,6 +76,9 @@ pub(super) async fn initiate(
     let (due, future): (Vec<_>, Vec<_>) =
         to_instructions(&state, &access, &file).into_iter().partition(|(day, _)| *day <= due_through);
     let (written, responses) = submit_each(&access, due.into_iter().map(|(_, it)| it).collect()).await?;
+    let resent: Vec<Uuid> = responses.iter().flatten().filter_map(replayed_in_transit).collect();
+    let arrived =
+        if resent.is_empty() { HashMap::new() } else { access.read(&EndedPostings(&resent)).await? };
     let mut future = future.into_iter();
     let report = move || {
         let mut responses = responses.into_iter();
@@ -86,7 +91,12 @@ pub(super) async fn initiate(
                     .and_then(|(_, it)| it.err())
                     .map_or_else(|| scheduled(day), |it| payment_status(Err(it)));
             }
-            match responses.next().unwrap_or_else(missing) {
+            let response = responses.next().unwrap_or_else(missing);
+            let posting = response.as_ref().ok().and_then(replayed_in_transit);
+            if let Some((posting, reason)) = posting.and_then(|posting| arrived.get_key_value(&posting)) {
+                return ended(*posting, reason.as_deref());
+            }
+            match response {
                 Ok(Submission::Decided(response)) => payment_status(Ok(response)),
                 Ok(Submission::Pending { order, .. }) => awaiting_approval(&order.location),
                 Err(problem) => payment_status(Err(problem)),
@@ -95,6 +105,14 @@ pub(super) async fn initiate(
         Report::to_customer(message_header(), &file, outcome).write_pain002()
     };
     Ok((written, document(state.xml.run(report).await?)?))
+}
+
+/// The posting of a resent transfer whose original status was not final.
+fn replayed_in_transit(submission: &Submission) -> Option<Uuid> {
+    let Submission::Decided(InstructionResult { outcome: Ok(receipt), replayed: true }) = submission else {
+        return None;
+    };
+    (receipt.state == PostingState::InTransit).then_some(receipt.posting)
 }
 
 fn document(response: Result<Vec<u8>, MessageErrors>) -> Result<Xml, Rejection> {
@@ -127,16 +145,26 @@ async fn parse_file(
         })
     };
     let (bytes, first) = read(bytes, ANY_DAY).await?;
-    let (earliest, message_id) = match first {
-        Ok(file) => (next_day_after(&file, Date::MIN), file.message_id),
+    let file = match first {
+        Ok(file) => file,
         Err(faults) => return Ok((bytes, Err(faults))),
     };
-    let digest = Sha256::digest(&bytes);
-    match access
-        .annotate(&RegisterFile { account, message_id: &message_id, digest: &digest, earliest })
-        .await?
-    {
+    let debtor = |instruction| payer(state, access, instruction).ok();
+    let mut accounts: BTreeSet<_> = file.instructions.iter().filter_map(debtor).chain([account]).collect();
+    let others: Vec<_> = accounts.iter().copied().filter(|other| *other != account).collect();
+    let denials = access.debit_denials(&others).await?;
+    // A sender must not occupy a `MsgId` of someone else's account.
+    accounts.retain(|account| !denials.contains_key(account));
+    let (digest, earliest) = (Sha256::digest(&bytes), next_day_after(&file, Date::MIN));
+    let receipt =
+        RegisterFile { accounts: &accounts, message_id: &file.message_id, digest: &digest, earliest };
+    match access.annotate(&receipt).await? {
         Ok(FileDates { window, due_through }) => {
+            // A stored transfer is reported as accepted, so its sender needs the authority now as well.
+            let mut future = file.instructions.iter().filter(|it| it.execution.day() > due_through);
+            if let Some(denial) = future.find_map(|instruction| denials.get(&debtor(instruction)?)) {
+                return Err(Failure::Rejected(denial.clone()));
+            }
             let (bytes, file) = read(bytes, window).await?;
             Ok((bytes, file.map(|file| (file, due_through))))
         }

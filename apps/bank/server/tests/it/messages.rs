@@ -141,14 +141,24 @@ async fn executes_payment_file_once() {
         .batch_execute("UPDATE business_day SET day = day + 1")
         .await
         .unwrap();
-    let retry = submit(&world, &payer, &file_1).await;
-    assert_eq!(retry.instructions[..3], first.instructions[..3], "on the next day, too");
+    let retry = wait_for("the transfer to the other unit to settle", || async {
+        let retry = submit(&world, &payer, &file_1).await;
+        (retry.instructions[0].transfers[3].outcome.status == Status::Settled).then_some(retry)
+    })
+    .await;
+    let mut settled = first.instructions[..3].to_vec();
+    settled[0].transfers[3].outcome.status = Status::Settled;
+    assert_eq!(retry.instructions[..3], settled, "on the next day, too");
     assert_eq!(status_codes(&retry.instructions[3].transfers), [(Status::Settled, "")], "now due");
     assert_eq!(world.balance(&payer).await, 842);
     // A different file with the same `MsgId`.
     let forged = submit(&world, &payer, &file_1.replace("Weir Works", "Weir Work")).await;
     assert_eq!((forged.status, forged.instructions.len()), (Some(Status::Rejected), 0));
     assert_eq!(forged.original.message_id, "2026-03");
+    // The debtor's `MsgId` is taken, whichever account sends the file.
+    let detour = submit(&world, &local, &file_1.replace("salaries", "wages")).await;
+    assert_eq!((detour.status, detour.instructions.len()), (Some(Status::Rejected), 0));
+    assert_eq!(submit(&world, &local, &file_1).await.instructions, retry.instructions);
     // Malformed XML.
     let broken = submit(&world, &payer, &file_1[..file_1.len() - 5]).await;
     assert_eq!(broken.status, Some(Status::Rejected));

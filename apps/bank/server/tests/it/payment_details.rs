@@ -72,7 +72,8 @@ async fn checks_agents_and_payee_names() {
         },
         instruction("names", &payer, day, vec![misnamed(2, &local), misnamed(3, &remote)]),
     ];
-    let report = submit(&world, &payer, &file("agents", instructions)).await;
+    let xml = file("agents", instructions);
+    let report = submit(&world, &payer, &xml).await;
     let codes: Vec<_> = report.instructions.iter().flat_map(|it| status_codes(&it.transfers)).collect();
     assert_eq!(
         codes,
@@ -86,6 +87,8 @@ async fn checks_agents_and_payee_names() {
     // The payee's unit rejects the name, and the amount returns.
     await_balance(&world, &payer, 990).await;
     assert_eq!((world.balance(&local).await, world.balance(&remote).await), (10, 0));
+    let resent = submit(&world, &payer, &xml).await;
+    assert_eq!(status_codes(&resent.instructions[2].transfers), [(Status::Rejected, "BE01"); 2]);
     invariants::audit(&world).await;
 }
 
@@ -126,9 +129,15 @@ async fn statements_show_parties_references_and_returns() {
         interbank(2, "6222-0"),
         interbank(3, "6222-5"),
     ];
-    submit(&world, &payer, &file("ways", vec![instruction("ways", &payer, day, transfers)])).await;
-    await_balance(&world, &payer, 889).await;
-    await_balance(&world, &remote, 10).await;
+    let xml = file("ways", vec![instruction("ways", &payer, day, transfers)]);
+    let outcomes =
+        [(Status::Settled, ""), (Status::Settled, ""), (Status::Settled, ""), (Status::Rejected, "AC04")];
+    wait_for("the final statuses", || async {
+        (status_codes(&submit(&world, &payer, &xml).await.instructions[0].transfers) == outcomes)
+            .then_some(())
+    })
+    .await;
+    assert_eq!((world.balance(&payer).await, world.balance(&remote).await), (889, 10));
 
     let mut entries = closed_entries(&world, &payer, day).await.split_off(1);
     entries.extend(closed_entries(&world, &local, day).await);
@@ -172,4 +181,28 @@ async fn credits_incoming_payment_once() {
         ("INV-7".into(), "Er Lang".into())
     );
     assert_eq!(details.remittance.references, ["RF18539007547034"]);
+}
+
+#[tokio::test]
+async fn recognizes_resent_payment_by_uetr_and_rejects_future_settlement() {
+    const UETR: &str = "<UETR>8a562c67-ca16-48ba-b074-65581be6f011</UETR>";
+    let world = World::new(1).await;
+    let (payee, day) = (world.account(0, 0, 0).await, open_day(&world).await);
+    let original =
+        incoming_payment("T1", day, &payee, "Li Bing").replace("</TxId>", &format!("</TxId>{UETR}"));
+    for (message, expected) in [
+        (original.clone(), (Status::Settled, "")),
+        (original.replace("<TxId>T1</TxId>", ""), (Status::Settled, "")),
+        (original.replace(OTHER_BANK, "999999999999"), (Status::Settled, "")),
+        (original.replace("T1<", "T2<").replace(">0.01<", ">0.02<"), (Status::Rejected, "AM05")),
+        (
+            incoming_payment("T3", day + jiff::Span::new().days(9), &payee, "Li Bing"),
+            (Status::Rejected, "DT01"),
+        ),
+    ] {
+        let (_, response) =
+            world.gateway.document(&format!("/v1/accounts/{payee}/pacs.008"), Some(message.into())).await;
+        assert_eq!(status_codes(&status::read_pacs002(&response).unwrap().transfers), [expected]);
+        assert_eq!(world.balance(&payee).await, 1);
+    }
 }

@@ -95,11 +95,16 @@ pub struct Reason {
 }
 
 impl Reason {
-    /// Creates a reason, splitting the text into lines.
+    /// Creates a reason, splitting the text into lines, after spaces where possible.
     pub fn new(code: impl Into<String>, text: &str) -> Self {
-        let letters: Vec<char> = text.chars().collect();
-        let lines = letters.chunks(LINE_CHARS_MAX).map(|line| line.iter().collect::<String>());
-        let lines = lines.filter(|line| !line.trim().is_empty()).collect();
+        let (mut lines, mut rest) = (Vec::new(), text);
+        while let Some((limit, _)) = rest.char_indices().nth(LINE_CHARS_MAX) {
+            let (line, tail) = rest.split_at(rest[..limit].rfind(' ').map_or(limit, |space| space + 1));
+            lines.push(line.to_owned());
+            rest = tail;
+        }
+        lines.push(rest.to_owned());
+        lines.retain(|line| !line.trim().is_empty());
         Self { code: Some(CodeChoice::Code(code.into())), lines }
     }
 

@@ -1,22 +1,34 @@
-//! Detects duplicate payment files by sending account and message ID, and stores those with future-dated transfers.
+//! Detects duplicate payment files by account and message ID, and stores those with future-dated transfers.
+
+use std::collections::{BTreeSet, HashMap};
 
 use dujiang_bank_domain::AccountNumber;
 use dujiang_bank_domain::messages::{DateWindow, MessageError, MessageErrorCode, MessageErrors, Scope};
 use dujiang_sdk::{BoundStatement, Code, Failure, Transaction, TransactionBody};
 use jiff::civil::Date;
 use tokio_postgres::Row;
+use uuid::Uuid;
+
+use super::status::reason;
+use crate::ledger::posting::PostingKind;
 
 /// The day of receipt spans today and the open business day, which is tomorrow after the cut-off.
 const RECEIVE: &str = "
+    WITH known AS (SELECT * FROM payment_files WHERE account = ANY ($1::text[]) AND message_id = $2::text)
     INSERT INTO payment_files (account, message_id, digest, first_day, last_day)
-    SELECT $1, $2, $3, least(day, today), greatest(day, today)
-    FROM business_day, (SELECT (now() AT TIME ZONE 'Asia/Shanghai')::date AS today) AS calendar
+    SELECT number, $2, $3::bytea, coalesce((SELECT min(first_day) FROM known), least(day, today)),
+        coalesce((SELECT min(last_day) FROM known), greatest(day, today))
+    FROM unnest($1) AS number, business_day, (SELECT (now() AT TIME ZONE 'Asia/Shanghai')::date AS today) AS calendar
+    WHERE NOT EXISTS (SELECT FROM known WHERE digest <> $3)
     ON CONFLICT DO NOTHING";
-/// Rejections are retained for 30 days; replaying transfers that were due earlier would retry the rejected ones.
+/// A conflicting receipt, or else the first. Rejections are retained for 30 days; replaying transfers that were due earlier would
+/// retry the rejected ones.
 const FIND: &str = "
     SELECT digest, first_day, last_day, due_through(),
         received_at < now() - interval '30 days' AND $3::date < due_through() - 28 AS expired
-    FROM payment_files WHERE account = $1 AND message_id = $2";
+    FROM payment_files WHERE account = ANY ($1) AND message_id = $2 ORDER BY digest = $4, received_at LIMIT 1";
+const ENDED: &str = "
+    SELECT posting, kind, reason FROM postings WHERE posting = ANY(ARRAY(SELECT unnest($1::uuid[]))) AND state <> 'in_transit'";
 const SCHEDULE: &str = "
     INSERT INTO scheduled_files (account, message_id, content, sender, due) VALUES ($1, $2, $3, $4, $5) ON CONFLICT DO NOTHING";
 const SCHEDULED: &str = "SELECT count(*) FROM scheduled_files WHERE account = $1";
@@ -71,8 +83,8 @@ impl TransactionBody for ScheduleFile<'_> {
 
 /// Records the first receipt of a payment file.
 pub(crate) struct RegisterFile<'a> {
-    /// The sending account.
-    pub(crate) account: AccountNumber,
+    /// The sending account and the debtor accounts, for each of which a `MsgId` identifies one file.
+    pub(crate) accounts: &'a BTreeSet<AccountNumber>,
     /// The file's `MsgId`.
     pub(crate) message_id: &'a str,
     /// SHA-256 of the file.
@@ -85,15 +97,17 @@ impl TransactionBody for RegisterFile<'_> {
     /// The dates, or the reason for rejecting the file.
     type Output = Result<FileDates, MessageErrors>;
     async fn run(&self, tx: &Transaction) -> Result<Result<FileDates, MessageErrors>, Failure> {
-        let account = self.account.to_string();
+        let accounts: Vec<String> = self.accounts.iter().map(ToString::to_string).collect();
         let calls = [
-            BoundStatement::new(RECEIVE, &[&account, &self.message_id, &self.digest]),
-            BoundStatement::new(FIND, &[&account, &self.message_id, &self.earliest]),
+            BoundStatement::new(RECEIVE, &[&accounts, &self.message_id, &self.digest]),
+            BoundStatement::new(FIND, &[&accounts, &self.message_id, &self.earliest, &self.digest]),
         ];
         let [_, found] = tx.batch(&calls).await?;
         let row = found.first().ok_or_else(|| Failure::internal("the registered payment file is missing"))?;
         if row.try_get::<_, &[u8]>("digest")? != self.digest {
-            return Ok(Err(duplicate("a different file was sent with this MsgId")));
+            return Ok(Err(duplicate(
+                "another file was already processed under this MsgId, and resending it unchanged returns its outcomes",
+            )));
         }
         if row.try_get::<_, Option<bool>>("expired")?.unwrap_or(false) {
             return Ok(Err(duplicate(
@@ -101,6 +115,26 @@ impl TransactionBody for RegisterFile<'_> {
             )));
         }
         FileDates::from_row(row).map(Ok)
+    }
+}
+
+/// Finds the postings that are no longer in transit.
+pub(crate) struct EndedPostings<'a>(pub(crate) &'a [Uuid]);
+
+impl TransactionBody for EndedPostings<'_> {
+    /// By posting, the ISO 20022 reason code if it was returned.
+    type Output = HashMap<Uuid, Option<String>>;
+    async fn run(&self, tx: &Transaction) -> Result<Self::Output, Failure> {
+        let mut ended = HashMap::new();
+        for row in tx.query(ENDED, &[&self.0]).await? {
+            // Another bank gives an ISO code, and another unit an error code.
+            let is_interbank = PostingKind::parse(row.try_get("kind")?)? == PostingKind::PaymentOut;
+            let code = row
+                .try_get::<_, Option<&str>>("reason")?
+                .map(|code| if is_interbank { code } else { reason(code) });
+            ended.insert(row.try_get("posting")?, code.map(str::to_owned));
+        }
+        Ok(ended)
     }
 }
 

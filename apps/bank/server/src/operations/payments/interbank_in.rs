@@ -23,11 +23,16 @@ use crate::ledger::posting::{PostingKind, PostingState};
 use crate::ledger::usage::read_conditions;
 use crate::ledger::writer::{Leg, NewPosting};
 
-/// Deduplicates by posting, because idempotency records expire.
-const CREDITED: &str = "SELECT posting FROM postings WHERE peer_posting = $1";
+/// Deduplicates by posting, because idempotency records expire; and by UETR, because a resent payment can name its bank differently
+/// or lack the `TxId`.
+const CREDITED: &str = "
+    SELECT posting, (account, amount_minor, currency) = ($3::text, $4::bigint, $5::text) AS is_same FROM postings
+    WHERE posting = coalesce((SELECT posting FROM postings WHERE peer_posting = $1), (SELECT posting FROM payments_in WHERE uetr = $2))";
+/// Another bank may take its cut-off before this one.
+const IS_EARLY: &str = "SELECT $1::date > due_through() + 1";
 const PAYER: &str = "
-    INSERT INTO payments_in (posting, bank, transaction_id, debtor_account, debtor, end_to_end_id)
-    VALUES ($1, $2, $3, $4, $5, $6)";
+    INSERT INTO payments_in (posting, bank, transaction_id, debtor_account, debtor, end_to_end_id, uetr)
+    VALUES ($1, $2, $3, $4, $5, $6, $7)";
 
 /// Parses a `pacs.008`.
 pub(crate) fn read(message: &[u8]) -> Result<Transfers, MessageErrors> {
@@ -111,7 +116,9 @@ impl<'a> Credit<'a> {
         if !unit.unit().owns(to.slot()) {
             return Err(Problem::new(
                 Code::UnitMoved,
-                format!("send the message to /v1/accounts/{to}/pacs.008 as well"),
+                format!(
+                    "the account is in another unit; send the message to /v1/accounts/{to}/pacs.008 as well"
+                ),
             ));
         }
         Ok(Self { payment, to, transfer })
@@ -137,11 +144,22 @@ impl TransactionBody for Credit<'_> {
     type Output = StoredResponse;
     async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
         let (kind, state) = (PostingKind::PaymentIn, PostingState::Completed);
-        if let Some(row) = tx.query_opt(CREDITED, &[&self.payment]).await? {
+        let (Transfer { amount, uetr, settled_on, .. }, to) = (self.transfer, self.to.to_string());
+        let currency = amount.currency.code();
+        if let Some(row) =
+            tx.query_opt(CREDITED, &[&self.payment, uetr, &to, &amount.minor, &currency]).await?
+        {
+            if !row.try_get::<_, bool>("is_same")? {
+                return Err(Failure::Rejected(RequestKey::reused()));
+            }
             let receipt = Receipt { posting: row.try_get("posting")?, kind, state };
             return StoredResponse::json(receipt.status(), &receipt);
         }
-        let amount = self.transfer.amount;
+        if tx.query_one(IS_EARLY, &[settled_on]).await?.try_get(0)? {
+            let detail = format!("the settlement date {settled_on} is later than the next business day");
+            return Err(Failure::rejected(BankCode::DayRejected, detail));
+        }
+        let amount = *amount;
         let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[self.to], 2).await?;
         read_conditions(tx, &mut accounts, &mut writer, 0).await?;
         let account = accounts.get(self.to).map_err(Failure::Rejected)?;
@@ -153,7 +171,7 @@ impl TransactionBody for Credit<'_> {
             remittance: self.transfer.remittance.clone(),
             ..PaymentDetails::default()
         }));
-        let draft = NewPosting::new(Uuid::now_v7(), kind, &self.to.to_string(), amount, &text);
+        let draft = NewPosting::new(Uuid::now_v7(), kind, &to, amount, &text);
         let receipt = Receipt { posting: draft.posting, kind, state };
         let legs = vec![Leg::internal(NOSTRO, Money::new(-amount.minor, amount.currency)), leg];
         writer.post(tx, vec![NewPosting { peer: Some(self.payment), details, legs, ..draft }]).await?;
@@ -161,7 +179,8 @@ impl TransactionBody for Credit<'_> {
         let (bank, debtor) = (bank_id(debtor_agent), debtor.name.as_deref().unwrap_or_default());
         let number = debtor_account.id.number();
         let reference = transaction_id(self.transfer);
-        tx.query(PAYER, &[&receipt.posting, &bank, &reference, &number, &debtor, end_to_end_id]).await?;
+        tx.query(PAYER, &[&receipt.posting, &bank, &reference, &number, &debtor, end_to_end_id, uetr])
+            .await?;
         StoredResponse::json(receipt.status(), &receipt)
     }
 }

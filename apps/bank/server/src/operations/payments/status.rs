@@ -18,10 +18,21 @@ pub(crate) fn payment_status(response: Result<InstructionResult, Problem>) -> Ou
             Outcome { reference, ..Outcome::plain(status) }
         }
         Err(problem) if is_undecided(&problem) => {
-            let detail = format!("{problem}; resend the same file to get the final status");
+            let detail = format!("{}; resend the same file to get the final status", describe(&problem));
             Outcome { reasons: vec![Reason::new("NARR", &detail)], ..Outcome::plain(Status::Pending) }
         }
         Ok(InstructionResult { outcome: Err(problem), .. }) | Err(problem) => rejected(&problem),
+    }
+}
+
+/// The status of a transfer that was in transit: settled, or returned with an ISO 20022 reason code.
+pub(crate) fn ended(posting: uuid::Uuid, return_reason: Option<&str>) -> Outcome {
+    let status = if return_reason.is_some() { Status::Rejected } else { Status::Settled };
+    let reasons = return_reason.map(|code| Reason::new(code, "the payment was returned and refunded"));
+    Outcome {
+        reference: Some(posting.simple().to_string()),
+        reasons: reasons.into_iter().collect(),
+        ..Outcome::plain(status)
     }
 }
 
@@ -44,8 +55,20 @@ pub(crate) fn is_undecided(problem: &Problem) -> bool {
 }
 
 fn rejected(problem: &Problem) -> Outcome {
-    let detail = if problem.detail.is_empty() { &*problem.title } else { &problem.detail };
-    Outcome { reasons: vec![Reason::new(reason(&problem.code), detail)], ..Outcome::plain(Status::Rejected) }
+    Outcome {
+        reasons: vec![Reason::new(reason(&problem.code), describe(problem))],
+        ..Outcome::plain(Status::Rejected)
+    }
+}
+
+fn describe(problem: &Problem) -> &str {
+    if problem.platform_code() == Some(Code::IdempotencyKeyReused) {
+        "a different payment was already processed under these identifiers"
+    } else if problem.detail.is_empty() {
+        &problem.title
+    } else {
+        &problem.detail
+    }
 }
 
 /// The `ExternalStatusReason1Code` of an error code; `NARR` refers to the narrative.
@@ -57,6 +80,7 @@ pub(crate) fn reason(code: &str) -> &'static str {
         Some(BankCode::AmountInvalid) => "AM12",
         Some(BankCode::CurrencyMismatch | BankCode::CurrencyUnknown) => "AM11",
         Some(BankCode::InsufficientFunds) => "AM04",
+        Some(BankCode::DayRejected) => "DT01",
         Some(BankCode::NameMismatch) => "BE01",
         Some(BankCode::DebtorBankInvalid) => "RC03",
         Some(BankCode::CreditorBankInvalid) => "RC04",

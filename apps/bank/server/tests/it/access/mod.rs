@@ -145,6 +145,11 @@ async fn third_party_access_requires_mandate() {
     };
     assert_eq!(attempt().await, (403, 403));
     assert_eq!(pain(&world, &token, route, 10).await, (Status::Rejected, "AG01".into()));
+    let tomorrow = open_day(&world).await.tomorrow().unwrap();
+    let future = file("2", vec![instruction("i", &other, tomorrow, vec![transfer(0, &own, 1)])]);
+    let (status, _) =
+        world.gateway.with_token(&token).document(&at(&own, "/pain.001"), Some(future.into())).await;
+    assert_eq!(status, 403, "it must not be reported as accepted");
     let missing = world.get_as(&token, &at(&world.gateway.missing_account_of("unit-1"), "")).await;
     assert_eq!(missing.body, world.get_as(&token, &at(&other, "")).await.body, "existence is not revealed");
     let diverted = json!({"currency": "CNY", "interest_to": other});
