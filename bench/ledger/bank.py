@@ -137,10 +137,6 @@ class ShippedBank(Bank):
         p99_ms = max(p99 for _, p99 in self._query(CREDITS.format(start + CONNECTING_S, time.time()))) if pace else None
         return {**stats, "credits_per_second": credits / (end - start), "credit_p99_ms": p99_ms, "peak_memory_mib": peak_memory_mib, "cpu": timer.each(credits)}
 
-    def probe(self, seconds):
-        """Starts a light client whose response times do not include the load generator's own queue."""
-        return self._saturate("transfers", 60, seconds, 10)
-
     def default_mix(self, seconds):
         """Returns the operations per second that reach a final outcome under the default mix of `load`, and their CPU time."""
         self._drain()

@@ -24,7 +24,7 @@ sys.dont_write_bytecode = True
 HERE = pathlib.Path(__file__).resolve().parent
 sys.path[:0] = [str(HERE), str(HERE.parent)]
 
-from ledger.bank import Bank, ShippedBank, result  # noqa: E402
+from ledger.bank import Bank, ShippedBank  # noqa: E402
 from peer import Peer  # noqa: E402
 from cpu import CpuTimer  # noqa: E402
 import report  # noqa: E402
@@ -111,15 +111,15 @@ def behavior_at_limits(ours, peak, mix_peak, args):
     """Latency near the peak, a minute of overload, and the loss of a data center."""
     paced = ours.transfers("transfers", 510, 2 * args.seconds, PACE * peak)
     epochs, memory_before = ours.epochs(), ours.memory_mib()
-    probe = ours.probe(55)
-    overload = {**ours.transfers("transfers", 3000, 60, 2 * peak), "probe": result(probe)}
+    overload = ours.transfers("transfers", 3000, 60, 2 * peak)
     share, failovers = overload["credits_per_second"] / peak, ours.epochs() - epochs
     progress(f"  paced {paced}\n  overload {overload}")
     drill = ours.data_center_loss(mix_peak / 2)
     return {"details": {"paced": paced, "overload": overload, "data_center_loss": drill}, "measurements": [
         bound("at 70 % of the peak: p99 latency from request to credit", f"{paced['credit_p99_ms']:.0f} ms", "under 1 s", paced["credit_p99_ms"] < 1000),
         bound("at twice the peak: completed work", f"{share:.0%}", "80 %", share > 0.8),
-        bound("at twice the peak: p50 and p99 response time, including rejections", "{p50_ms:.0f} and {p99_ms:.0f} ms".format(**overload["probe"]), "", None),
+        *(bound(f"at twice the peak: p50 and p99 latency of {kind} requests", "{p50_ms:.0f} and {p99_ms:.0f} ms".format(**overload[kind]), "", None)
+          for kind in ("served", "shed")),
         bound("at twice the peak: failovers", failovers, "0", failovers == 0),
         bound("at twice the peak: memory without PostgreSQL", f"{memory_before:.0f} to {overload['peak_memory_mib']:.0f} MiB", "", None),
         bound("data-center loss: failed requests of other units, through surviving gateways", drill["failed"], "0", drill["failed"] == 0),
