@@ -61,11 +61,11 @@ impl BankGenerator {
         Money::new(self.rng.random_range(1..=AMOUNT_MINOR_MAX), Currency::CNY)
     }
 
-    /// An interbank payment, which may be paid back to an account of the same unit.
-    fn payment(&mut self, unit: usize, from: String) -> Request {
+    /// An interbank payment, which may be paid back to the payer. The simulated counterparty reaches only the payer's unit, and a
+    /// split can separate any two accounts.
+    fn payment(&mut self, from: String) -> Request {
         let to = if self.rng.random_ratio(1, PAID_BACK_EVERY) {
-            let back = self.rng.random_range(0..self.accounts[unit].len());
-            counterparty::paying_back(&self.accounts[unit][back])
+            counterparty::paying_back(&from)
         } else {
             format!("6222-{}", self.rng.random_range(0..EXTERNAL_ACCOUNTS))
         };
@@ -103,7 +103,7 @@ impl Generator<Request> for BankGenerator {
                 let to = self.accounts[other][to].clone();
                 Request::Transfer { from: account, to, amount: self.amount() }
             }
-            Kind::Payment => self.payment(unit, account),
+            Kind::Payment => self.payment(account),
             Kind::Deposit => Request::Deposit { account, amount: self.amount() },
             Kind::Withdrawal => Request::Withdrawal { account, amount: self.amount() },
             Kind::Read => Request::Balance { account },

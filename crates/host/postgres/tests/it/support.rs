@@ -124,8 +124,15 @@ impl Node {
     }
 
     pub(crate) async fn follow(&self, primary: &Self) {
-        self.position().await;
-        assert_eq!(self.replica.follow(&primary.upstream()).await.unwrap(), WalCompatibility::Compatible);
+        let compatibility = loop {
+            self.position().await;
+            match self.replica.follow(&primary.upstream()).await {
+                // The position is unknown again whenever replay wakes up. The agent retries as well.
+                Err(error) if error.to_string().contains("is not known yet") => {}
+                result => break result.unwrap(),
+            }
+        };
+        assert_eq!(compatibility, WalCompatibility::Compatible);
         self.wait_for("streaming", |process| matches!(process, Process::Standby { streaming: true, .. }))
             .await;
     }

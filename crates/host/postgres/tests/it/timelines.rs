@@ -133,6 +133,16 @@ async fn abandoned_timeline_requires_clone() {
 /// A primary that dies during a long record has sent only its full pages. A clone would prolong the outage.
 #[tokio::test]
 async fn follows_past_torn_record() {
+    for _ in 0..5 {
+        if Box::pin(follow_past_torn_record()).await {
+            return;
+        }
+    }
+    panic!("no record was cut off");
+}
+
+/// Returns false if the primary flushed the rest of the record before it was stopped.
+async fn follow_past_torn_record() -> bool {
     let dir = temp_dir();
     let (a, lease) = primary(dir.path(), "a", &set(0, &[])).await;
     a.replica.set_sync(&set(0, &[])).await.unwrap();
@@ -175,9 +185,12 @@ async fn follows_past_torn_record() {
     let _lease = promote_async(&b, 2).await;
     let history = wal::read_history(&b.data().join("pg_wal"), 3).unwrap();
     let (_, switchpoint) = *history.ancestors.last().unwrap();
-    assert!(switchpoint < end.flushed, "{switchpoint} is not before {end:?}: no record was cut off");
+    if switchpoint >= end.flushed {
+        return false;
+    }
     c.follow(&b).await;
     assert_replicates(&c, &b).await;
+    true
 }
 
 /// Fills more than the one page that [`write_partial_segment`] removes.
