@@ -46,9 +46,10 @@ async fn applies_priority_to_group() {
     let own = getpriority_process(None).unwrap();
     for (priority, more) in [(Priority::Critical, 0), (Priority::Serving, 5), (Priority::Rebuild, 10)] {
         let dir = temp_dir();
-        let process =
-            Process::start(&Spec { priority, ..spec(dir.path(), "sleep 1000 & echo $! > child; wait") })
-                .unwrap();
+        // A fork that overlaps the change of priority keeps the old one.
+        let script = "until [ -e go ]; do :; done; sleep 1000 & echo $! > child; wait";
+        let process = Process::start(&Spec { priority, ..spec(dir.path(), script) }).unwrap();
+        std::fs::write(dir.path().join("go"), "").unwrap();
         let child = dir.path().join("child");
         wait_for("the child", || std::fs::read_to_string(&child).is_ok_and(|text| text.ends_with('\n')))
             .await;
