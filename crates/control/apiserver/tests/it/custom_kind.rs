@@ -145,12 +145,12 @@ async fn runs_admission_steps_in_order() {
 async fn dry_run_stores_nothing() {
     let server = start().await;
     server.put(PATH, &queue(1, &json!({}))).await;
-    let before = server.get("/v1/queues").await;
+    let before = server.get("/v1/queues").await["items"].take();
     let (dry_run, update) = (format!("{PATH}?dry_run=true"), queue(2, &json!({})));
     assert_eq!(server.put(&dry_run, &update).await["spec"]["workers"], 2);
     assert_eq!(server.try_put("/v1/queues/new?dry_run=true", &update).await.status(), 201);
     assert_eq!(send(&server, Method::DELETE, &dry_run).await.status(), 204);
-    assert_eq!(server.get("/v1/queues").await, before);
+    assert_eq!(server.get("/v1/queues").await["items"], before);
     assert_eq!(server.try_put(&dry_run, &queue(9, &json!({}))).await.status(), 409);
     assert_eq!(
         server.try_put(&format!("{PATH}?dryRun=true"), &update).await.status(),

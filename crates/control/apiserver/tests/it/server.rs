@@ -7,6 +7,7 @@ use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use dujiang_api::Problem;
+use dujiang_api::platform::Application;
 use dujiang_api::protocol::Secret;
 use dujiang_apiserver::{Extensions, Server, Trust};
 use dujiang_delivery::ArtifactStore;
@@ -119,12 +120,19 @@ impl TestServer {
         self.wait_for_application().await;
     }
 
-    /// Waits until the cache contains the application.
+    /// Waits until the rollout controller has written the application's status and the cache contains that
+    /// write, which would otherwise race with a test's own requests.
     pub(crate) async fn wait_for_application(&self) {
-        let started = Instant::now();
-        while self.get("/v1/routing").await["applications"]["shop"].is_null() {
-            assert!(started.elapsed() < DEADLINE, "the routing table does not follow");
-        }
+        self.wait_for("/v1/applications/shop", |stored| {
+            let is_observed =
+                |cached: &Application| stored["metadata"]["generation"] == cached.status.observed_generation;
+            self.app()
+                .cache()
+                .applications
+                .values()
+                .any(|cached| cached.name() == "shop" && is_observed(cached))
+        })
+        .await;
     }
 
     /// Simulates a crash.

@@ -50,12 +50,7 @@ async fn filters_by_kind() {
     assert_eq!(kinds, BTreeSet::from(["Application"]));
     server.put("/v1/datacenters/d", &data_center(14)).await;
     server.put("/v1/units/unit-1", &unit("0-9", 5401, "synchronous")).await;
-    // The application's controller may write its status at any time.
-    let mut kind = json!("Application");
-    while kind == "Application" {
-        kind = watch.next().await.unwrap().data["kind"].take();
-    }
-    assert_eq!(kind, "Unit");
+    assert_eq!(watch.next().await.unwrap().data["kind"], "Unit");
     let unknown = server.request(Method::GET, "/v1/watch?kinds=units,things").send().await.unwrap();
     assert_eq!(problem(unknown).await.code, Code::RequestInvalid);
 }
