@@ -211,6 +211,8 @@ impl Pool {
         let session = self.sessions.get().await.map_err(|error| match error {
             PoolError::Timeout(TimeoutType::Wait) => in_use(),
             PoolError::Backend(error) => not_connected(error),
+            // A new units file replaced the pool after this request was admitted.
+            PoolError::Closed => Failure::not_executed(Code::UnitMoved, "the unit's database has moved"),
             _ => Failure::unavailable("timed out connecting to the database", None),
         })?;
         if Object::metrics(&session).recycle_count > 0 {
