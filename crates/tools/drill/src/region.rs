@@ -200,7 +200,10 @@ pub(crate) async fn measure(context: &mut DrillContext<'_>) -> Result<BTreeSet<S
     }
     let mut keys = BTreeSet::new();
     for (name, view) in context.client.status().await?.units {
-        let environment = Environment::fetch_for(&context.client, &context.environment.data, &name).await?;
+        let mut environment =
+            Environment::fetch_for(&context.client, &context.environment.data, &name).await?;
+        // The decoder is installed beside the drill's other hooks.
+        environment.cli.clone_from(&context.environment.cli);
         let losses = LossReport::read(&context.client, &environment, &name, &[]).await?;
         if let Some(loss) = report.losses.get_mut(&name) {
             loss.home_after = Some(view.unit.status.home);
