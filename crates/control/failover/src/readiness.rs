@@ -51,7 +51,7 @@ async fn create_preflight_check(
         Ok(Scope { target, data_centers: [request.dc.clone()].into(), ..Scope::default() })
     };
     let PreflightRequest { unit, dc, test_promotion } = body.authorize_only_in(&app, scope).await?;
-    let Some(host) = app.cache().units.get(&unit).and_then(|unit| unit.status.host_in(&dc).cloned()) else {
+    let Some(host) = app.require::<UnitSpec>(unit.as_str()).await?.status.host_in(&dc).cloned() else {
         return Err(ApiError::new(Code::NotFound, format!("{dc} has no replica of {unit}")));
     };
     let check = PreflightCheck { id: format!("preflight-{}", Uuid::new_v4().simple()), unit, test_promotion };
