@@ -132,12 +132,14 @@ class Contract(RuntimeTestCase):
         victim, attacker, secret = shop(), intruder(), unique("secret")
         dujiang("secret", "set", "shop", "signing-key", stdin=secret)
         victim.wait_for_setting("secrets", "signing-key", secret)
+        cache = DATA / "dc" / HOME / "resource-cache.json"
+        wait_for("the cached secret", lambda: "signing-key" in cache.read_text())
         description = victim.describe()
         targets = {
             description["env"]["SECRETS_FILE"]: secret,
             f"/proc/{description['pid']}/environ": token_of(victim),
             str(DATA / "operator.pem"): "PRIVATE KEY",
-            str(DATA / "dc" / HOME / "resource-cache.json"): "signing-key",
+            str(cache): "signing-key",
         }
         for path, content in targets.items():
             with self.subTest(path):

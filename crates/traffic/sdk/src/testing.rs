@@ -144,8 +144,15 @@ impl Server {
     /// Immediate shutdown, as on lease expiry.
     fn stop(&mut self) {
         self.signal(Signal::SIGQUIT);
-        if let Some(mut child) = self.child.take() {
-            child.wait().unwrap();
+        let Some(mut child) = self.child.take() else { return };
+        // The postmaster waits for backends that it forked after the signal, and they wait for a client that may run on
+        // this thread.
+        while child.try_wait().unwrap().is_none() {
+            std::thread::sleep(Duration::from_millis(5));
+            for backend in dujiang_service::proc::descendants_of(child.id().try_into().unwrap()).unwrap() {
+                // The backend may have exited.
+                let _ = kill(Pid::from_raw(backend), Signal::SIGQUIT);
+            }
         }
     }
 
@@ -233,9 +240,14 @@ impl Postgres {
         self.primary.connect(DATABASE).await
     }
 
-    /// A superuser's session on the standby.
+    /// A superuser's session on the standby, once it has replayed all that it received.
     pub async fn standby_admin(&self) -> Client {
-        self.standby.as_ref().unwrap().connect(DATABASE).await
+        let admin = self.standby.as_ref().unwrap().connect(DATABASE).await;
+        // A commit waits for the flush on the standby, not for the replay.
+        let replayed =
+            "SELECT WHERE NOT pg_is_in_recovery() OR pg_last_wal_replay_lsn() >= pg_last_wal_receive_lsn()";
+        wait_for("the standby's replay", || async { admin.query_opt(replayed, &[]).await.unwrap() }).await;
+        admin
     }
 
     /// Port of the standby.

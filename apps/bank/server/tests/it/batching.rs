@@ -263,7 +263,7 @@ async fn exactly_once_despite_terminated_sessions() {
     // Acknowledged outcomes are stable; retries resolve the others.
     for ((key, n), response) in orders.iter().zip(&responses) {
         let (from, to) = order(*n);
-        assert!([201, 503, 504].contains(&response.status), "{response:?}");
+        assert!([201, 429, 503, 504].contains(&response.status), "{response:?}");
         let last = world.transfer(key, from, to, 1).await;
         assert_eq!(last.status, 201);
         if response.status == 201 {

@@ -8,7 +8,7 @@ use crate::support::World;
 
 #[tokio::test]
 async fn first_day_applies_only_once() {
-    let mut world = World::beginning_on("2025-12-19").await;
+    let mut world = World::beginning_on(1, "2025-12-19").await;
     let account = world.account(0, 36_000_000, 0).await;
     let path = format!("/v1/accounts/{account}/business-day");
     assert_eq!(world.get(&path).await.body, json!({"open": "2025-12-19"}));

@@ -136,7 +136,8 @@ async fn closure_conserves_concurrent_credits() {
 
 #[tokio::test]
 async fn closure_pays_interest_and_returns_use_suspense() {
-    let world = World::new(2).await;
+    // Not a day of interest settlement.
+    let world = World::beginning_on(2, "2025-12-18").await;
     let (a, b) = (world.account(0, 100_000_000, 0).await, world.account(0, 0, 0).await);
     let today: Date =
         world.get(&format!("/v1/accounts/{a}/business-day")).await.text("open").parse().unwrap();

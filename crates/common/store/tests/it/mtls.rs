@@ -117,15 +117,16 @@ async fn rejects_untrusted_server() {
 async fn survives_certificate_renewal() {
     const LIFETIME_S: u64 = 6;
     let mut server = EtcdServer::start_with_ca(TestCa::with_lifetime(LIFETIME_S)).await;
+    // Starting etcd may have taken most of the initial certificate's lifetime.
+    server.certify();
+    let mut renewed = Instant::now();
     let first = server.authority.bundle("dc/a/store").not_after().unwrap();
     let store = server.connect().await;
     let mut watch = store.watch("k", store.revision().await.unwrap()).await.unwrap();
     let client = server.client();
-    let started = Instant::now();
-    let mut renewed = started;
-    // Run past the first certificates' expiry, renewing at half their lifetime as an agent does.
+    // Run past the first certificates' expiry, renewing well before it.
     while std::time::SystemTime::now() < first + Duration::from_secs(2) {
-        if renewed.elapsed() > Duration::from_secs(LIFETIME_S / 2) {
+        if renewed.elapsed() > Duration::from_secs(LIFETIME_S / 3) {
             server.certify();
             renewed = Instant::now();
         }

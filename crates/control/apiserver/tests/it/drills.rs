@@ -108,6 +108,7 @@ async fn move_needs_approval_if_configured() {
     let path = format!("/v1/operations/{}/reject", invalid.metadata.name);
     let rejected = server.request_as("operator/wang", Method::POST, &path).send().await.unwrap();
     assert_eq!(rejected.json::<Operation>().await.unwrap().status.state, OperationState::Failed);
+    fleet.tick(&server).await;
     let requested = send().await;
     assert_eq!(requested.status(), 202);
     let requested: Operation = requested.json().await.unwrap();
@@ -137,6 +138,7 @@ async fn move_needs_approval_if_configured() {
         server.request_as("operator/wang", Method::POST, &path).json(&json!({})).send().await.unwrap();
     assert_eq!(approved.json::<Operation>().await.unwrap().status.state, OperationState::Pending);
     assert_eq!(report_progress(&server, &drill.metadata.name, "running", "loading").await.status(), 200);
+    fleet.tick(&server).await;
     let back = json!({"type": "move", "params": {"unit": UNIT, "to": "a"}});
     let back = server.request(Method::POST, "/v1/operations").json(&back).send().await.unwrap();
     assert_eq!(back.json::<Operation>().await.unwrap().status.state, OperationState::Pending);

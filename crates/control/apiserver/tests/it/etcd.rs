@@ -167,6 +167,7 @@ async fn follower_takes_over_from_dead_leader() {
     let unit = fleet.until_served(&second).await;
     assert_eq!(unit.status.home, dc("a"), "a leader change must not move the unit");
     second.put("/v1/datacenters/d", &data_center(14)).await;
+    fleet.tick(&second).await;
     let name = request_move(&second, "b").await;
     fleet.until(&second, "at b", |u| u.status.phase == Phase::Serving && u.status.home == dc("b")).await;
     assert_eq!(operation(&second, &name).await.status.state, OperationState::Succeeded);

@@ -149,6 +149,7 @@ async fn agent_watch_omits_the_status_of_other_hosts_units() {
         let snapshot = reader.next().await.unwrap();
         assert!(snapshot.data["items"].as_array().unwrap().iter().any(|item| item["kind"] == "Unit"));
     }
+    fleet.tick(&server).await;
     request_move(&server, "b").await;
     fleet.until(&server, "moved", |unit| unit.status.home == dc("b")).await;
     // Every agent receives the new host, which therefore ends the comparison.

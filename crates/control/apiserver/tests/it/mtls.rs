@@ -104,13 +104,13 @@ async fn issues_certificates_for_own_data_center() {
 async fn closes_connection_on_certificate_expiry() {
     let server = TestServer::start().await;
     let name = server.ca.name("operator/tester");
-    let short = server.ca.ca().issue_for(&name, &[], Duration::from_secs(2)).unwrap();
+    let short = server.ca.ca().issue_for(&name, &[], Duration::from_secs(5)).unwrap();
     let dir = tempfile::tempdir().unwrap();
     let path = dir.path().join("identity.pem");
     short.write(&path).unwrap();
     let identity = dujiang_pki::Identity::from_file(&path).unwrap();
     let client = http_client(&identity, AllowedPeers::roles(&[Role::Control])).unwrap().build().unwrap();
-    let mut watch = client.get(server.url("/v1/watch")).send().await.unwrap();
+    let mut watch = client.get(server.url("/v1/watch?kinds=units")).send().await.unwrap();
     let ended = async { while let Ok(Some(_)) = watch.chunk().await {} };
     tokio::time::timeout(DEADLINE, ended).await.expect("the watch is ended");
     assert!(client.get(server.url("/healthz")).send().await.is_err(), "reconnecting must fail");

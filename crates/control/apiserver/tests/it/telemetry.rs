@@ -58,6 +58,7 @@ async fn proxies_authorized_queries() {
         server.put(&format!("/v1/datacenters/{dc}"), &json!({"spec": spec})).await;
         server.put(&format!("/v1/hosts/{dc}"), &host(dc, &format!("{}.1", network(index)), false)).await;
     }
+    server.wait_for("/v1/routing", |table| !table["mesh"]["b"].is_null()).await;
     let unavailable = server.request(Method::GET, "/api/v1/labels").send().await.unwrap();
     assert_eq!(problem(unavailable).await.code, Code::MetricsUnavailable);
     collector(&server, "b", format!("{}.1:7300", network(1)).parse().unwrap(), false).await;

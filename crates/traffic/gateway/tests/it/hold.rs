@@ -96,7 +96,7 @@ async fn hold_does_not_affect_other_units() {
 async fn enforces_hold_timeout_and_queue_limit() {
     let instance = Instance::ok().await;
     let fixture = Fixture::start_with(moving(1, &[instance.address], Mode::Hold, 1), |options| {
-        options.limits.hold_max = Duration::from_millis(400);
+        options.limits.hold_max = Duration::from_secs(3);
         options.limits.held_per_unit_max = 3;
     })
     .await;

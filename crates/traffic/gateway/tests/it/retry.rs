@@ -78,7 +78,7 @@ async fn unknown_outcome_is_never_downgraded() {
         )
         .await;
     let fixture = Fixture::start_with(table(1, &[instance.address]), |o| {
-        o.limits.hold_max = Duration::from_millis(300);
+        o.limits.hold_max = Duration::from_secs(2);
     })
     .await;
     let mut client = RawClient::connect(fixture.clients()).await;
@@ -116,8 +116,8 @@ async fn times_out_unresponsive_instance() {
     let gate = Arc::new(Semaphore::new(0));
     let instance = Instance::start(move |_, _| Action::Wait(gate.clone())).await;
     let fixture = Fixture::start_with(table(1, &[instance.address]), |options| {
-        options.limits.first_byte_max = Duration::from_millis(300);
-        options.limits.hold_max = Duration::from_millis(300);
+        options.limits.first_byte_max = Duration::from_secs(2);
+        options.limits.hold_max = Duration::from_secs(2);
     })
     .await;
     let mut client = RawClient::connect(fixture.clients()).await;

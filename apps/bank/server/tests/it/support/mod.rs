@@ -28,7 +28,7 @@ impl ApiResponse {
 
     /// True for a final outcome: success or permanent rejection.
     pub(crate) fn is_outcome(&self) -> bool {
-        self.status < 500 && self.code() != "idempotency.in_progress"
+        self.status < 500 && self.status != 429 && self.code() != "idempotency.in_progress"
     }
 
     /// The status and, if it is a problem, its code.
@@ -75,9 +75,9 @@ impl World {
         Self::with(1, true, false, None).await
     }
 
-    /// One unit that begins with that business day.
-    pub(crate) async fn beginning_on(day: &'static str) -> Self {
-        Self::with(1, false, false, Some(day)).await
+    /// `units` units that begin with that business day.
+    pub(crate) async fn beginning_on(units: usize, day: &'static str) -> Self {
+        Self::with(units, false, false, Some(day)).await
     }
 
     async fn with(count: usize, standby: bool, clearing: bool, first_day: Option<&'static str>) -> Self {

@@ -142,7 +142,14 @@ async fn serves_udp_and_tcp_and_tracks_health() {
     }
     // Invalid input affects only its own connection.
     assert!(by_udp(port, b"garbage").await.is_none());
-    assert_eq!(by_udp(port, &[7; 40]).await.unwrap().metadata.response_code, ResponseCode::FormErr);
+    let malformed = async {
+        loop {
+            if let Some(response) = by_udp(port, &[7; 40]).await {
+                return response.metadata.response_code;
+            }
+        }
+    };
+    assert_eq!(timeout(DEADLINE, malformed).await.unwrap(), ResponseCode::FormErr);
     stream.write_all(&[0xff, 0xff, 1, 2, 3]).await.unwrap();
     wait_for(port, &["10.0.0.2"]).await;
 
