@@ -246,7 +246,7 @@ impl World {
     /// Two databases of a unit: the first to change, the second to read.
     pub fn db_pair(&mut self, change: ReplicaId, read: ReplicaId) -> (&mut Postgres, &Postgres) {
         let (c, r) = (change.dc * self.unit_count + change.unit, read.dc * self.unit_count + read.unit);
-        debug_assert_ne!(c, r, "a database does not follow itself");
+        assert_ne!(c, r, "a database does not follow itself");
         if c < r {
             let (left, right) = self.databases.split_at_mut(r);
             (&mut left[c], &right[0])

@@ -11,7 +11,7 @@ use rust_embed::Embed;
 use crate::authn::sessions;
 use crate::error::ApiError;
 
-/// The output of `npm run build`. Debug builds read it from disk on each request.
+/// The output of `npm run build`.
 #[derive(Embed)]
 #[folder = "../../../console/dist"]
 struct Console;

@@ -50,7 +50,7 @@ fn add_kinds(components: &mut Value, kinds: &Registry) {
     kinds.iter().for_each(|kind| (kind.schemas)(&mut schemas));
     for (name, schema) in schemas {
         let (known, schema) = (&mut components[&name], json!(schema));
-        debug_assert!(known.is_null() || *known == schema, "two different schemas are named {name}");
+        assert!(known.is_null() || *known == schema, "two different schemas are named {name}");
         *known = schema;
     }
     let input = |name: &str| {

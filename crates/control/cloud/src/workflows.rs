@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_api::{Code, Kind as _};
@@ -75,7 +74,6 @@ async fn drive(
 
 struct RestoreWorkflow;
 
-#[async_trait]
 impl Workflow for RestoreWorkflow {
     type Params = RestoreSnapshot;
     type Step = ();
@@ -148,7 +146,6 @@ impl Workflow for RestoreWorkflow {
 
 struct UndeleteWorkflow;
 
-#[async_trait]
 impl Workflow for UndeleteWorkflow {
     type Params = Undelete;
     type Step = ();
@@ -231,7 +228,6 @@ macro_rules! member_workflow {
     ($name:ident, $params:ident, $drains:literal, $verb:literal) => {
         struct $name;
 
-        #[async_trait]
         impl Workflow for $name {
             type Params = $params;
             type Step = ();

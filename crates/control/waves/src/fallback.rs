@@ -2,7 +2,6 @@
 //!
 //! The legacy system stays sealed while it applies the export. An aborted fallback therefore leaves it only more up to date.
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::import::ImportState;
 use dujiang_api::operation::Operation;
@@ -52,7 +51,6 @@ async fn pending(target: &Target) -> ApiResult<u64> {
     )))
 }
 
-#[async_trait]
 impl Workflow for FallbackWorkflow {
     type Params = FallBack;
     type Step = FallbackStep;

@@ -1,6 +1,5 @@
 //! The `migrate-wave` workflow: preload, hold, final delta, reconcile, switch.
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::import::ImportState;
 use dujiang_api::operation::Operation;
@@ -45,7 +44,6 @@ fn import_name(wave: &str, operation_uid: &str) -> String {
     format!("{wave}-{operation_uid:.8}")
 }
 
-#[async_trait]
 impl Workflow for MigrateWorkflow {
     type Params = MigrateWave;
     type Step = MigrateStep;

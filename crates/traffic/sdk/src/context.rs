@@ -8,6 +8,7 @@ use axum::middleware::Next;
 use axum::response::Response;
 use dujiang_api::protocol::{HEADER_EPOCH, HEADER_KEY_SCOPE, HEADER_UNIT};
 use dujiang_api::{Code, Epoch, Problem, Slot, UnitId};
+use futures_util::future::BoxFuture;
 use http::request::Parts;
 use http::{HeaderMap, HeaderValue};
 use tracing::Instrument as _;
@@ -215,28 +216,35 @@ impl UnitContext {
         Err(Failure::not_executed(Code::UnitMoved, detail))
     }
 
+    // The transaction methods box their futures. Otherwise the compiler proves the entire database client `Send` several
+    // times for each HTTP handler, which doubles an application's compile time.
+
     /// Runs `work` in a read-only snapshot, fenced by the request's epoch.
-    pub async fn read<W: TransactionBody>(&self, work: &W) -> Result<W::Output, Failure> {
-        transaction::run(&self.unit, self.epoch, Mode::Read, &self.metrics, work).await
+    pub fn read<'a, W: TransactionBody>(&'a self, work: &'a W) -> BoxFuture<'a, Result<W::Output, Failure>> {
+        Box::pin(transaction::run(&self.unit, self.epoch, Mode::Read, &self.metrics, work))
     }
 
     /// Runs and commits `work`, fenced by the request's epoch. For writes that clients can retry, use
     /// [`UnitContext::once`].
-    pub async fn write<W: TransactionBody>(&self, work: &W) -> Result<W::Output, Failure> {
-        let result = transaction::run(&self.unit, self.epoch, Mode::Write, &self.metrics, work).await;
-        self.count_unknown(result)
+    pub fn write<'a, W: TransactionBody>(&'a self, work: &'a W) -> BoxFuture<'a, Result<W::Output, Failure>> {
+        Box::pin(async move {
+            let result = transaction::run(&self.unit, self.epoch, Mode::Write, &self.metrics, work).await;
+            self.count_unknown(result)
+        })
     }
 
     /// Commits `work` at most once per key and replays the stored response to retries. Rejections are stored
     /// too, except `identity.forbidden`.
-    pub async fn once<W: TransactionBody<Output = StoredResponse>>(
-        &self,
-        key: &RequestKey,
-        work: &W,
-    ) -> Result<Reply, Failure> {
-        let table = DedupTable::for_clients(self.key_lookup_sql);
-        let reply = idempotency::once(&self.unit, self.epoch, &self.metrics, &table, key, work).await;
-        self.count_unknown(reply)
+    pub fn once<'a, W: TransactionBody<Output = StoredResponse>>(
+        &'a self,
+        key: &'a RequestKey,
+        work: &'a W,
+    ) -> BoxFuture<'a, Result<Reply, Failure>> {
+        Box::pin(async move {
+            let table = DedupTable::for_clients(self.key_lookup_sql);
+            let reply = idempotency::once(&self.unit, self.epoch, &self.metrics, &table, key, work).await;
+            self.count_unknown(reply)
+        })
     }
 
     /// Delivers a message at once, without the outbox, and returns its outcome. It takes effect even if the caller's transaction

@@ -25,7 +25,7 @@ impl Interest {
 
     /// Computes interest on `minor_days` (minor units × days) at an annual rate; `year_days` is 360 or 365.
     pub fn earned(minor_days: i128, rate: Rate, year_days: i32) -> Result<Self, RuleError> {
-        debug_assert_eq!(YEAR_BASIS_LCM % i128::from(year_days), 0, "a year of 360 or 365 days");
+        assert_eq!(YEAR_BASIS_LCM % i128::from(year_days), 0, "a year of 360 or 365 days");
         let atoms = minor_days.checked_mul(i128::from(rate.units()));
         let atoms = atoms.and_then(|atoms| atoms.checked_mul(YEAR_BASIS_LCM / i128::from(year_days)));
         atoms.map(Self).ok_or(RuleError::OutOfRange)

@@ -4,7 +4,6 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::Code;
 use dujiang_api::operation::{Apply, ChangeUser, Delete, Join, Operation};
@@ -33,7 +32,6 @@ pub(crate) fn built_in() -> Workflows {
 
 struct ChangeUserWorkflow;
 
-#[async_trait]
 impl Workflow for ChangeUserWorkflow {
     type Params = ChangeUser;
     type Step = ();
@@ -81,7 +79,6 @@ async fn readmit(
 
 struct ApplyWorkflow;
 
-#[async_trait]
 impl Workflow for ApplyWorkflow {
     type Params = Apply;
     type Step = ();
@@ -109,7 +106,6 @@ impl Workflow for ApplyWorkflow {
 
 struct DeleteWorkflow;
 
-#[async_trait]
 impl Workflow for DeleteWorkflow {
     type Params = Delete;
     type Step = ();
@@ -136,7 +132,6 @@ impl Workflow for DeleteWorkflow {
 
 struct JoinWorkflow;
 
-#[async_trait]
 impl Workflow for JoinWorkflow {
     type Params = Join;
     type Step = ();

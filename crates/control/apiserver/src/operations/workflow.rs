@@ -23,7 +23,6 @@ use crate::error::{ApiError, ApiResult};
 use crate::state::App;
 
 /// An operation type. Register it with [`Workflows::register`].
-#[async_trait]
 pub trait Workflow: Send + Sync + 'static {
     /// Its parameters, which also give its name and target.
     type Params: Params;
@@ -40,19 +39,27 @@ pub trait Workflow: Send + Sync + 'static {
     const EVIDENCE: bool = true;
 
     /// Validates a request and decides whether it needs approval. Runs under the write lock, and again on approval.
-    async fn admit(ctx: &mut Context, caller: &Caller, params: &Self::Params) -> ApiResult<Admission>;
+    fn admit(
+        ctx: &mut Context,
+        caller: &Caller,
+        params: &Self::Params,
+    ) -> impl Future<Output = ApiResult<Admission>> + Send;
 
     /// Makes one short, idempotent attempt at a step. A 5xx error is retried; any other error fails the step.
-    async fn run(
+    fn run(
         ctx: &mut Context,
         params: &Self::Params,
         step: Self::Step,
         operation: &mut Operation,
-    ) -> ApiResult<Progress>;
+    ) -> impl Future<Output = ApiResult<Progress>> + Send;
 
     /// Reverts a step, idempotently. Not needed for the uncommitted [`Context::txn`] of a failed step.
-    async fn undo(_ctx: &mut Context, _params: &Self::Params, _step: Self::Step) -> ApiResult<()> {
-        Ok(())
+    fn undo(
+        _ctx: &mut Context,
+        _params: &Self::Params,
+        _step: Self::Step,
+    ) -> impl Future<Output = ApiResult<()>> + Send {
+        async { Ok(()) }
     }
 }
 

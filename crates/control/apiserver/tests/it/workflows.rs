@@ -247,7 +247,6 @@ impl Params for Reserve {
     }
 }
 
-#[async_trait::async_trait]
 impl Workflow for Reserve {
     type Params = Self;
     type Step = bool;

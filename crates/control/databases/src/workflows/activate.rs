@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::operation::{Operation, OperationSpec, Params as _};
 use dujiang_api::unit::{Phase, Unit, UnitSpec};
@@ -51,7 +50,6 @@ struct ActivationResult {
 
 pub(super) struct ActivateWorkflow;
 
-#[async_trait]
 impl Workflow for ActivateWorkflow {
     type Params = ActivateCopy;
     type Step = ActivateStep;

@@ -1,6 +1,5 @@
 //! The `backup` workflow: backs up a unit's primary outside its schedule.
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::Phase;
@@ -19,7 +18,6 @@ use crate::agents::rejected;
 
 pub(super) struct BackupWorkflow;
 
-#[async_trait]
 impl Workflow for BackupWorkflow {
     type Params = BackupDatabase;
     type Step = ();

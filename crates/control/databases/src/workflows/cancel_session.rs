@@ -1,6 +1,5 @@
 //! The `cancel-session` workflow: cancels a statement or terminates a session on a unit's primary.
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::UnitSpec;
@@ -16,7 +15,6 @@ use crate::agents;
 
 pub(super) struct CancelSessionWorkflow;
 
-#[async_trait]
 impl Workflow for CancelSessionWorkflow {
     type Params = CancelSession;
     type Step = ();

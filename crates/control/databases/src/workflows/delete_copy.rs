@@ -1,6 +1,5 @@
 //! The `delete-copy` workflow.
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::operation::{Operation, Params as _};
 use dujiang_api::unit::UnitSpec;
@@ -19,7 +18,6 @@ use crate::agents::{self, rejected};
 
 pub(super) struct DeleteCopyWorkflow;
 
-#[async_trait]
 impl Workflow for DeleteCopyWorkflow {
     type Params = DeleteCopy;
     type Step = ();

@@ -1,6 +1,5 @@
 //! The `finalize-upgrade` workflow: ends the replication that an upgrade has left, and deletes the unit without slots.
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::UnitId;
 use dujiang_api::operation::Operation;
@@ -28,7 +27,6 @@ pub(super) enum FinalizeStep {
 
 pub(super) struct FinalizeWorkflow;
 
-#[async_trait]
 impl Workflow for FinalizeWorkflow {
     type Params = FinalizeUpgrade;
     type Step = FinalizeStep;

@@ -2,7 +2,6 @@
 //!
 //! Pausing or cancelling it starts no further wave; the children that are running continue.
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::UnitId;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState};
@@ -40,7 +39,6 @@ pub(super) enum FleetStep {
 
 pub(super) struct FleetWorkflow;
 
-#[async_trait]
 impl Workflow for FleetWorkflow {
     type Params = FleetOperation;
     type Step = FleetStep;

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::migration::{Migration, MigrationSetSpec};
 use dujiang_api::operation::Operation;
@@ -38,7 +37,6 @@ pub(super) enum MigrateStep {
 
 pub(super) struct MigrateWorkflow;
 
-#[async_trait]
 impl Workflow for MigrateWorkflow {
     type Params = MigrateDatabase;
     type Step = MigrateStep;

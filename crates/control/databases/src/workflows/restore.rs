@@ -1,6 +1,5 @@
 //! The `restore` workflow: point-in-time recovery of a unit's database into a new copy.
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::ids::check_name;
 use dujiang_api::operation::{Operation, Params as _};
@@ -30,7 +29,6 @@ pub(super) enum RestoreStep {
 
 pub(super) struct RestoreWorkflow;
 
-#[async_trait]
 impl Workflow for RestoreWorkflow {
     type Params = RestoreDatabase;
     type Step = RestoreStep;

@@ -1,6 +1,5 @@
 //! The `rotate-credentials` workflow: replaces the passwords of the roles that can write to a unit.
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_api::unit::UnitSpec;
@@ -22,7 +21,6 @@ pub(super) enum RotateStep {
 
 pub(super) struct RotateWorkflow;
 
-#[async_trait]
 impl Workflow for RotateWorkflow {
     type Params = RotateCredentials;
     type Step = RotateStep;

@@ -7,7 +7,6 @@
 use std::marker::PhantomData;
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::backup::BackupRepositorySpec;
 use dujiang_api::host::HostSpec;
@@ -68,7 +67,6 @@ pub(super) enum TransferStep {
 
 pub(super) struct TransferWorkflow<R>(PhantomData<R>);
 
-#[async_trait]
 impl<R: TransferRequest> Workflow for TransferWorkflow<R> {
     type Params = R;
     type Step = TransferStep;

@@ -1,6 +1,5 @@
 //! Turns the request for an upgrade, a rollback or a split into a transfer of slots between two units.
 
-use async_trait::async_trait;
 use dujiang_api::operation::Params;
 use dujiang_api::ownership::{compress, expand};
 use dujiang_api::parameters::major_version;
@@ -68,13 +67,12 @@ impl Transfer {
 }
 
 /// The parameters of a workflow that transfers slots.
-#[async_trait]
 pub(super) trait TransferRequest: Params {
     /// The unit that the request names.
     fn unit(&self) -> &UnitId;
 
     /// Chooses the target and the slots, without asking any agent for more than its report.
-    async fn plan(&self, app: &App, source: &Unit) -> ApiResult<Transfer>;
+    fn plan(&self, app: &App, source: &Unit) -> impl Future<Output = ApiResult<Transfer>> + Send;
 }
 
 /// The named unit, or its peer if that one has the slots.
@@ -146,7 +144,6 @@ fn base_name(name: &str) -> &str {
     name.rsplit_once("-pg").filter(|(_, rest)| is_suffix(rest)).map_or(name, |(base, _)| base)
 }
 
-#[async_trait]
 impl TransferRequest for UpgradeDatabase {
     fn unit(&self) -> &UnitId {
         &self.database
@@ -178,7 +175,6 @@ impl TransferRequest for UpgradeDatabase {
     }
 }
 
-#[async_trait]
 impl TransferRequest for RollBackUpgrade {
     fn unit(&self) -> &UnitId {
         &self.database
@@ -194,7 +190,6 @@ impl TransferRequest for RollBackUpgrade {
     }
 }
 
-#[async_trait]
 impl TransferRequest for SplitUnit {
     fn unit(&self) -> &UnitId {
         &self.database

@@ -3,7 +3,6 @@
 //! Only standbys are restarted, one at a time. The primary first becomes one through a planned move, and moves back
 //! afterwards. Each attempt derives the next action from the agents' reports, so a failover merely changes the order.
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::operation::{Move, Operation, OperationSpec};
 use dujiang_api::report::ReplicaState;
@@ -56,7 +55,6 @@ enum RollingAction {
 
 pub(super) struct UpdateWorkflow;
 
-#[async_trait]
 impl Workflow for UpdateWorkflow {
     type Params = UpdateDatabase;
     type Step = UpdateStep;

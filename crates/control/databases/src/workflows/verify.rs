@@ -1,6 +1,5 @@
 //! The `verify-backup` workflow: a test restore with the application's check.
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::operation::{Operation, Params as _};
 use dujiang_apiserver::caller::Caller;
@@ -29,7 +28,6 @@ pub(super) enum VerifyStep {
 
 pub(super) struct VerifyWorkflow;
 
-#[async_trait]
 impl Workflow for VerifyWorkflow {
     type Params = VerifyBackup;
     type Step = VerifyStep;

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::Code;
 use dujiang_api::operation::Operation;
@@ -23,7 +22,6 @@ const REASON_CHARS_MAX: usize = 200;
 
 pub(super) struct WriteAccessWorkflow;
 
-#[async_trait]
 impl Workflow for WriteAccessWorkflow {
     type Params = GrantWriteAccess;
     type Step = ();

@@ -1,6 +1,5 @@
 //! The `lift-hold` workflow: resumes automatic promotion to a stage that was rolled back.
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
 use dujiang_apiserver::caller::Caller;
@@ -14,7 +13,6 @@ use crate::support::rejected;
 
 pub(super) struct LiftHoldWorkflow;
 
-#[async_trait]
 impl Workflow for LiftHoldWorkflow {
     type Params = LiftHold;
     type Step = ();

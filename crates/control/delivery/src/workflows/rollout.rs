@@ -4,7 +4,6 @@
 
 use std::marker::PhantomData;
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::Code;
 use dujiang_api::canary::CanaryTraffic;
@@ -49,7 +48,6 @@ pub(super) enum RolloutStep {
 
 pub(super) struct RolloutWorkflow<P>(PhantomData<P>);
 
-#[async_trait]
 impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
     type Params = P;
     type Step = RolloutStep;

@@ -2,7 +2,6 @@
 //!
 //! The host is recorded before the build starts, and starts each run at most once. A second leader therefore repeats no step.
 
-use async_trait::async_trait;
 use axum::http::Method;
 use dujiang_access::Action;
 use dujiang_api::operation::Operation;
@@ -35,7 +34,6 @@ pub(super) enum RunStep {
 
 pub(super) struct RunWorkflow;
 
-#[async_trait]
 impl Workflow for RunWorkflow {
     type Params = RunPipeline;
     type Step = RunStep;

@@ -1,6 +1,5 @@
 //! The `allow-failover` workflow: resets a unit's flap counter, which re-enables automatic failover.
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::operation::{AllowFailover, Operation};
 use dujiang_api::unit::UnitSpec;
@@ -11,7 +10,6 @@ use dujiang_workflow::{Progress, Step};
 
 pub(super) struct AllowFailoverWorkflow;
 
-#[async_trait]
 impl Workflow for AllowFailoverWorkflow {
     type Params = AllowFailover;
     type Step = ();

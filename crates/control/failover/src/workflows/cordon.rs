@@ -1,6 +1,5 @@
 //! The `cordon-host` and `uncordon-host` workflows: stop and resume the placement of replicas on a host.
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::HostId;
 use dujiang_api::host::{Host, HostPhase, HostSpec};
@@ -14,7 +13,6 @@ use super::cutover::rejected;
 
 pub(super) struct CordonWorkflow;
 
-#[async_trait]
 impl Workflow for CordonWorkflow {
     type Params = CordonHost;
     type Step = ();
@@ -39,7 +37,6 @@ impl Workflow for CordonWorkflow {
 
 pub(super) struct UncordonWorkflow;
 
-#[async_trait]
 impl Workflow for UncordonWorkflow {
     type Params = UncordonHost;
     type Step = ();

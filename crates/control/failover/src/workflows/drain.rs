@@ -1,6 +1,5 @@
 //! The `drain` and `undrain` workflows: stop and resume directing new clients to a data center.
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::DcId;
 use dujiang_api::operation::{Drain, DrainResult, Operation, Undrain};
@@ -16,7 +15,6 @@ use super::cutover::rejected;
 
 pub(super) struct DrainWorkflow;
 
-#[async_trait]
 impl Workflow for DrainWorkflow {
     type Params = Drain;
     type Step = ();
@@ -50,7 +48,6 @@ impl Workflow for DrainWorkflow {
 
 pub(super) struct UndrainWorkflow;
 
-#[async_trait]
 impl Workflow for UndrainWorkflow {
     type Params = Undrain;
     type Step = ();

@@ -2,7 +2,6 @@
 //!
 //! Units are handled one at a time, so at most one of them lacks a replica. The host need not be running.
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::host::{HostPhase, HostSpec};
 use dujiang_api::operation::{DrainHost, Move, Operation, OperationSpec};
@@ -36,7 +35,6 @@ pub(super) enum DrainStep {
 
 pub(super) struct DrainHostWorkflow;
 
-#[async_trait]
 impl Workflow for DrainHostWorkflow {
     type Params = DrainHost;
     type Step = DrainStep;

@@ -1,6 +1,5 @@
 //! Admission and approval policy of the `drill` workflow. `dujiang-drill` runs its steps and submits its evidence.
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::drill::{Drill, DrillTarget};
 use dujiang_api::operation::{Operation, OperationState};
@@ -21,7 +20,6 @@ const MOVES_MAX: u32 = 100;
 
 pub(super) struct DrillWorkflow;
 
-#[async_trait]
 impl Workflow for DrillWorkflow {
     type Params = Drill;
     type Step = ();

@@ -1,6 +1,5 @@
 //! The `failover` workflow. The unit controller creates and finishes its operations, so the engine never delays a failover.
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::operation::{Failover, Operation};
 use dujiang_apiserver::caller::Caller;
@@ -12,7 +11,6 @@ use super::cutover::{CUTOVER, CutoverStep, rejected};
 
 pub(super) struct FailoverWorkflow;
 
-#[async_trait]
 impl Workflow for FailoverWorkflow {
     type Params = Failover;
     type Step = CutoverStep;

@@ -1,6 +1,5 @@
 //! The `force-promote` workflow: promotes a replica that may lack acknowledged commits, after four-eyes approval.
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::OperationId;
 use dujiang_api::operation::{Failover, ForcePromote, Operation, OperationSpec, OperationState, Params as _};
@@ -19,7 +18,6 @@ use super::cutover::{CUTOVER, CutoverStep, START, check_exclusive, rejected, wai
 
 pub(super) struct ForcePromoteWorkflow;
 
-#[async_trait]
 impl Workflow for ForcePromoteWorkflow {
     type Params = ForcePromote;
     type Step = CutoverStep;

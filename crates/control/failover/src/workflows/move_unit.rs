@@ -1,6 +1,5 @@
 //! The `move` workflow: a planned switchover of a unit's primary to another data center.
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::UnitId;
 use dujiang_api::drill::Drill;
@@ -17,7 +16,6 @@ use super::cutover::{APPROVAL_TTL, CUTOVER, CutoverStep, START, check_exclusive,
 
 pub(super) struct MoveWorkflow;
 
-#[async_trait]
 impl Workflow for MoveWorkflow {
     type Params = Move;
     type Step = CutoverStep;

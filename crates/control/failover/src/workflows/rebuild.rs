@@ -1,6 +1,5 @@
 //! The `request-rebuild` workflow: stores a rebuild request in the unit's status, where the standby's agent finds it.
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::Code;
 use dujiang_api::health::RebuildRequest;
@@ -19,7 +18,6 @@ use super::cutover::rejected;
 
 pub(super) struct RebuildWorkflow;
 
-#[async_trait]
 impl Workflow for RebuildWorkflow {
     type Params = RequestRebuild;
     type Step = ();

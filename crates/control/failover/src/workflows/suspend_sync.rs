@@ -1,6 +1,5 @@
 //! The `suspend-sync` workflow: lets a primary without standbys acknowledge commits, after four-eyes approval.
 
-use async_trait::async_trait;
 use dujiang_access::Action;
 use dujiang_api::operation::{Failover, ForcePromote, Operation, Params as _, SuspendSync};
 use dujiang_api::rpo::{PotentialDataLoss, ReplicationLag};
@@ -17,7 +16,6 @@ use super::cutover::{check_exclusive, rejected, waiver, waiver_event};
 
 pub(super) struct SuspendSyncWorkflow;
 
-#[async_trait]
 impl Workflow for SuspendSyncWorkflow {
     type Params = SuspendSync;
     type Step = ();
