@@ -6,7 +6,7 @@ MANIFEST ?= examples/two-regions.yaml
 DC ?= chengdu-1
 ARGS ?=
 # All release builds select the same packages, so that they share features and compiled dependencies.
-RELEASE := cargo build --release --locked $(addprefix -p dujiang-,cli bank bank-tools fleet gateway iaas lists lab logs)
+RELEASE := @scripts/with-progress cargo build --release --locked $(addprefix -p dujiang-,cli bank bank-tools fleet gateway iaas lists lab logs)
 
 .PHONY: help up down build release package test test-engines test-full guide reference drill chaos bench bench-ledger bench-ledger-large bench-telemetry bench-end-of-day lint clean
 
@@ -30,7 +30,7 @@ down: ## stop a detached platform
 build: ## build the binaries and the console for local use; installs missing packages
 	@scripts/install-deps up
 	@scripts/build-console
-	cargo build --locked --workspace --features dujiang-sdk/testing --bin dujiang --bin dujiang-bank --bin dujiang-bank-tools
+	@scripts/with-progress cargo build --locked --workspace --bin dujiang --bin dujiang-bank --bin dujiang-bank-tools
 
 release: ## build fully optimized binaries
 	@scripts/install-deps up
@@ -75,9 +75,12 @@ chaos: ## inject network, disk, clock and process faults; writes docs/reference/
 	$(RELEASE) --bins
 	$(TARGET)/release/chaos $(ARGS)
 
-bench: release ## failover, gateway and cloud benchmarks against their peers
+bench: ## failover, gateway and cloud benchmarks against their peers; ARGS=build measures a first build
+ifneq ($(ARGS),build)
+	@$(MAKE) --no-print-directory release
 	@scripts/install-deps bench
 	$(RELEASE) --example serve --example upstream --example rate --bin fleet
+endif
 	bench/run $(ARGS)
 
 bench-ledger: release ## transfers per second against pgbench's TPC-B
@@ -96,6 +99,8 @@ bench-end-of-day: ## end-of-day duration for a million accounts, idle and under 
 
 lint: ## check formatting and lints
 	cargo fmt --all --check
+	@scripts/build-console
+	npm --prefix console run --silent check
 	cargo clippy --workspace --all-targets -- -D warnings
 
 clean: ## remove build outputs; platform data is kept

@@ -37,6 +37,7 @@ export default defineConfig({
     target: ['chrome99', 'edge99', 'firefox101', 'safari16.4'],
     // The Content Security Policy forbids inline assets.
     assetsInlineLimit: 0,
+    reportCompressedSize: false,
     modulePreload: { polyfill: false },
   },
   server: {

@@ -25,6 +25,9 @@ const VIEWS = {
   phone: { colorScheme: 'light', width: 390, height: 844 },
 };
 
+/** The views in which pages are checked, such as `light,phone`. Each costs a screenshot and an axe run per page. */
+const selectedViews = process.env.CONSOLE_VIEWS?.split(',') ?? Object.keys(VIEWS);
+
 const axe = await readFile(createRequire(import.meta.url).resolve('axe-core/axe.min.js'), 'utf8');
 
 export async function launch(url, dir) {
@@ -49,7 +52,7 @@ export async function launch(url, dir) {
   async function runSteps(steps) {
     try {
       for (const [name, step] of Object.entries(steps)) {
-        console.error(name);
+        console.error(`${process.uptime().toFixed().padStart(4)} s  ${name}`);
         await step();
       }
       assert.deepEqual(problems, []);
@@ -71,10 +74,11 @@ const overflowing = (selector) =>
     .filter((element) => element.scrollWidth > element.clientWidth + 1)
     .map((element) => element.ariaLabel ?? element.localName);
 
-/** Checks the current page in each theme and viewport. */
+/** Checks the current page in each selected view. */
 async function checkPage(page, dir, name, problems) {
   if (!(await page.evaluate(() => 'axe' in window))) await page.evaluate(`${axe}; undefined`);
-  for (const [view, { colorScheme, width, height }] of Object.entries(VIEWS)) {
+  for (const view of selectedViews) {
+    const { colorScheme, width, height } = VIEWS[view];
     await page.emulateMedia({ colorScheme });
     await page.setViewportSize({ width, height });
     await page.screenshot({ path: join(dir, `${name}-${view}.png`), fullPage: true });

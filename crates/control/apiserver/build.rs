@@ -6,4 +6,8 @@ fn main() {
     if let Err(error) = std::fs::create_dir_all(console) {
         println!("cargo::warning=cannot create {}: {error}", console.display());
     }
+
+    if !console.join("index.html").exists() {
+        println!("cargo::warning=building without the web console; `make build` and `make test` include it");
+    }
 }

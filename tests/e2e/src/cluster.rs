@@ -355,8 +355,7 @@ fn claim_networks() -> Result<Networks, Failure> {
     Err(Failure::failed("all loopback networks are in use"))
 }
 
-/// Names a directory of prebuilt binaries. Building them here selects other features than a workspace build
-/// and takes minutes.
+/// Names a directory of prebuilt binaries.
 const BUILT_ENV: &str = "DUJIANG_BUILT";
 
 /// The directory of up-to-date binaries, built on first use.
@@ -379,9 +378,7 @@ fn build() -> Result<PathBuf, String> {
     let profile = profile.ok_or("the test is not in a target directory")?;
     let target = profile.parent().ok_or("the test is not in a target directory")?;
     let mut command = process::Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    let packages =
-        ["-p", "dujiang-cli", "-p", "dujiang-bank", "-p", "dujiang-bank-tools", "-p", "dujiang-lists"];
-    command.args(["build", "--quiet"]).args(packages).arg("--target-dir").arg(target);
+    command.args(["build", "--quiet", "--workspace", "--bins", "--target-dir"]).arg(target);
     if profile.ends_with("release") {
         command.arg("--release");
     }

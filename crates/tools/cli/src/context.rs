@@ -2,6 +2,7 @@
 
 use std::io::{self, Write as _};
 use std::path::{Path, PathBuf};
+use std::pin::{Pin, pin};
 
 use dujiang_client::Client;
 use dujiang_devcluster::data_dir::{is_installed_host, xdg_dir};
@@ -127,7 +128,7 @@ impl Context {
 
     /// Runs a future on a single-threaded runtime.
     pub fn block_on<T>(&self, future: impl Future<Output = Result<T, Failure>>) -> Result<T, Failure> {
-        runtime(&mut Builder::new_current_thread())?.block_on(future)
+        run(&mut Builder::new_current_thread(), pin!(future))
     }
 
     /// Runs a future on a runtime with `threads` worker threads.
@@ -136,12 +137,20 @@ impl Context {
         threads: usize,
         future: impl Future<Output = Result<T, Failure>>,
     ) -> Result<T, Failure> {
-        runtime(Builder::new_multi_thread().worker_threads(threads))?.block_on(future)
+        run(Builder::new_multi_thread().worker_threads(threads), pin!(future))
     }
 }
 
-fn runtime(builder: &mut Builder) -> Result<tokio::runtime::Runtime, Failure> {
-    builder.enable_all().build().map_err(|e| Failure::because("cannot start the async runtime", &e))
+/// Takes a trait object, so that tokio's schedulers are not compiled again for each command.
+fn run<T>(
+    builder: &mut Builder,
+    future: Pin<&mut dyn Future<Output = Result<T, Failure>>>,
+) -> Result<T, Failure> {
+    let runtime = builder
+        .enable_all()
+        .build()
+        .map_err(|error| Failure::because("cannot start the async runtime", &error))?;
+    runtime.block_on(future)
 }
 
 /// Completes on SIGTERM or SIGINT. Must be called within a runtime.

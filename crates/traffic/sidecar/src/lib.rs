@@ -20,6 +20,7 @@ mod program;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::process::ExitStatus;
 use std::sync::Arc;
 
@@ -53,7 +54,16 @@ pub struct Options {
 /// Serves until `shutdown`, then drains requests and stops the program. Returns its status if it exits by itself.
 ///
 /// `on_start` receives the program's port.
-pub async fn run(
+pub fn run<'a>(
+    options: Options,
+    on_start: Box<dyn FnOnce(u16) + 'a>,
+    shutdown: Pin<Box<dyn Future<Output = ()> + 'a>>,
+) -> Pin<Box<dyn Future<Output = io::Result<Option<ExitStatus>>> + 'a>> {
+    // A generic or `async` function is compiled in the calling crate, which release builds optimize less than this one.
+    Box::pin(serve(options, on_start, shutdown))
+}
+
+async fn serve(
     options: Options,
     on_start: impl FnOnce(u16),
     shutdown: impl Future<Output = ()>,

@@ -85,8 +85,19 @@ async fn perform(request: &str, cluster: &Cluster, load: &mut Option<Load<Reques
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn browser_walkthrough() {
+    walk_through("light").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: repeats the walkthrough in two more views"]
+async fn browser_walkthrough_in_dark_and_on_phone() {
+    walk_through("dark,phone").await;
+}
+
+/// Visits every page, and checks its layout and accessibility in the comma-separated `views`.
+async fn walk_through(views: &str) {
     let console = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../console");
-    assert!(console.join("dist/index.html").exists(), "scripts/build-console builds it");
+    assert!(console.join("dist/index.html").exists(), "the console is not built; run `make test`");
     let cluster = Cluster::prepare().unwrap();
     let manifest = cluster.manifest();
     let original = fs::read_to_string(&manifest).unwrap();
@@ -105,6 +116,7 @@ async fn browser_walkthrough() {
     let mut walk = Command::new("node");
     walk.arg("browser/platform.mjs").args(&login).arg(&screenshots).arg(&gateway).current_dir(&console);
     walk.env("NODE_EXTRA_CA_CERTS", dujiang_pki::ca_file(cluster.data()));
+    walk.env("CONSOLE_VIEWS", views);
     walk.env("BANK_TOKEN", cluster.environment().unwrap().credentials.token());
     let mut walk = walk.stdin(Stdio::piped()).stdout(Stdio::piped()).kill_on_drop(true).spawn().unwrap();
     let mut responses = walk.stdin.take().unwrap();
