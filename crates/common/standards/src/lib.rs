@@ -3,6 +3,7 @@
 //! Files and resources become [`Subject`]s, which are JSON documents of facts. A [`Rulebook`] runs each applicable Rego
 //! rule on them. Whatever cannot be parsed or evaluated is a [`Finding`] too, and never a pass.
 
+mod cpu_time;
 mod directory;
 mod examples;
 mod files;

@@ -11,6 +11,7 @@ use regorus::utils::limits::ExecutionTimerConfig;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::cpu_time::{Usage, within_cpu_time};
 use crate::references::{FieldPath, exists, required_fields};
 
 const PACKAGE: &str = "data.standard";
@@ -69,7 +70,7 @@ impl Rule {
         Ok(rule)
     }
 
-    /// `converted` is `input` as a Rego value.
+    /// `converted` is `input` as a Rego value. `limit` is CPU time.
     pub(crate) fn evaluate(
         &self,
         input: &Value,
@@ -80,9 +81,13 @@ impl Rule {
             return Err(format!("the input lacks {}, which the rule examines", path.join(".")));
         }
         let mut engine = lock(&self.engine);
-        engine.set_execution_timer_config(ExecutionTimerConfig { limit, check_interval: NonZeroU32::MIN });
         engine.set_input(converted.clone());
-        let result = engine.eval_rule(VIOLATIONS.to_owned()).map_err(one_line)?;
+        let result = within_cpu_time(limit, Usage::now, |limit| {
+            engine
+                .set_execution_timer_config(ExecutionTimerConfig { limit, check_interval: NonZeroU32::MIN });
+            engine.eval_rule(VIOLATIONS.to_owned()).map_err(one_line)
+        })?;
+
         let violations = serde_json::to_value(result).and_then(serde_json::from_value);
         violations.map_err(|error| {
             format!("`violations` must be a set of objects with a message, and a path or a line: {error}")
