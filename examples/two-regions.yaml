@@ -38,24 +38,32 @@ applications:
     routes:  # where a request carries its routing key; the first matching prefix wins
       - prefix: /v1/customers/
         key: { in: segment, form: hash }
+        deduplicates: true  # by Idempotency-Key, so gateways may resend a write during a failover
       - prefix: /v1/accounts/
         key: { in: segment, form: { numeric: { length: 18, check_digit: iso7064-mod11-10 } } }
+        deduplicates: true
         aliases: true
       - prefix: /v1/messages/
         key: { in: segment, form: { numeric: { length: 18, check_digit: iso7064-mod11-10 } } }
+        deduplicates: true
         aliases: true
       - prefix: /v1/aliases/  # resolves legacy account and card numbers
         key: { in: segment, form: hash }
       - prefix: /v1/imports/
         key: { in: segment, form: { numeric: { length: 6 } } }
+        deduplicates: true
       - prefix: /v1/products/
         key: { in: segment, form: hash }
+        deduplicates: true
       - prefix: /v1/rates/
         key: { in: segment, form: hash }
+        deduplicates: true
       - prefix: /v1/members/
         key: { in: segment, form: hash }
+        deduplicates: true
       - prefix: /
         key: { in: none }
+        deduplicates: true
 
     # Commands that drills and `dujiang up` run, and reports for the console. See docs/reference/hooks.md.
     hooks:

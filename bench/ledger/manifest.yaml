@@ -29,14 +29,19 @@ applications:
     routes:
       - prefix: /v1/customers/
         key: { in: segment, form: hash }
+        deduplicates: true
       - prefix: /v1/accounts/
         key: { in: segment, form: { numeric: { length: 18, check_digit: iso7064-mod11-10 } } }
+        deduplicates: true
       - prefix: /v1/messages/
         key: { in: segment, form: { numeric: { length: 18, check_digit: iso7064-mod11-10 } } }
+        deduplicates: true
       - prefix: /v1/members/
         key: { in: segment, form: hash }
+        deduplicates: true
       - prefix: /
         key: { in: none }
+        deduplicates: true
 
 units:
   - name: unit-1

@@ -10,6 +10,7 @@ memory_mib: 256
 hostnames: ["*"]  # shares the gateways' addresses with the bank
 routes:
   - prefix: /mobile/
+    deduplicates: true  # it passes Idempotency-Key on to the bank, and records each posting once
 database: true
 cache: { memory_mib: 16 }
 services: [bank]

@@ -98,6 +98,7 @@ def stock():
     routes = [
         {"prefix": "/strict/", "limits": {"timeout_s": 1, "body_bytes": LIMITED_BODY_BYTES}},
         {"prefix": "/lenient/", "limits": {"timeout_s": 60, "body_bytes": LARGE_BODY_BYTES}},
+        {"prefix": "/message", "deduplicates": True},
         {"prefix": "/"},
     ]
     return Application("stock", NEAR, services=["shop"], routes=routes).start()
@@ -143,8 +144,8 @@ def job_runs(count):
     return wait_for(f"{count} job runs", lambda: shop().sql(query), lambda rows: len(rows) >= count)
 
 
-def outbox_insert(body):
-    return ["INSERT INTO outbox.messages (service, path, body) VALUES ('stock', '/message', %s) RETURNING id", body]
+def outbox_insert(body, path="/message"):
+    return ["INSERT INTO outbox.messages (service, path, body) VALUES ('stock', %s, %s) RETURNING id", path, body]
 
 
 def pending_messages():

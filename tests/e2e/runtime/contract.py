@@ -237,6 +237,13 @@ class Contract(RuntimeTestCase):
         wait_for("an empty outbox", pending_messages, lambda rows: not rows)
         self.assertEqual({(row[0], row[1]) for row in receipts(tag)}, {(key, body)})
 
+    def test_outbox_refuses_a_route_that_does_not_deduplicate(self):
+        sender, _, tag = shop(), stock(), unique("order")
+        self.addCleanup(sender.sql, "DELETE FROM outbox.messages WHERE NOT is_job")
+        sender.sql(outbox_insert(json.dumps({"tag": tag}), "/lenient/message"))
+        wait_for("the refusal", pending_messages, lambda rows: "deduplicates: true" in str(rows))
+        self.assertEqual(receipts(tag), [])
+
     def test_job_runs_only_at_home(self):
         self.assert_job_runs_at_home()
 

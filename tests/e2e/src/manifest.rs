@@ -54,15 +54,15 @@ pub(crate) fn manifest(networks: &Networks, lists: Option<&[&str]>) -> String {
     instances: 1
     port: 9000
     routes:
-      - {{ prefix: /v1/customers/, key: {{ in: segment, form: hash }} }}
-      - {{ prefix: /v1/accounts/, key: {{ in: segment, form: {{ numeric: {{ length: 18, check_digit: iso7064-mod11-10 }} }} }}, aliases: true }}
-      - {{ prefix: /v1/messages/, key: {{ in: segment, form: {{ numeric: {{ length: 18, check_digit: iso7064-mod11-10 }} }} }}, aliases: true }}
+      - {{ prefix: /v1/customers/, key: {{ in: segment, form: hash }}, deduplicates: true }}
+      - {{ prefix: /v1/accounts/, key: {{ in: segment, form: {{ numeric: {{ length: 18, check_digit: iso7064-mod11-10 }} }} }}, aliases: true, deduplicates: true }}
+      - {{ prefix: /v1/messages/, key: {{ in: segment, form: {{ numeric: {{ length: 18, check_digit: iso7064-mod11-10 }} }} }}, aliases: true, deduplicates: true }}
       - {{ prefix: /v1/aliases/, key: {{ in: segment, form: hash }} }}
-      - {{ prefix: /v1/imports/, key: {{ in: segment, form: {{ numeric: {{ length: 6 }} }} }} }}
-      - {{ prefix: /v1/products/, key: {{ in: segment, form: hash }} }}
-      - {{ prefix: /v1/rates/, key: {{ in: segment, form: hash }} }}
-      - {{ prefix: /v1/members/, key: {{ in: segment, form: hash }} }}
-      - {{ prefix: /, key: {{ in: none }} }}
+      - {{ prefix: /v1/imports/, key: {{ in: segment, form: {{ numeric: {{ length: 6 }} }} }}, deduplicates: true }}
+      - {{ prefix: /v1/products/, key: {{ in: segment, form: hash }}, deduplicates: true }}
+      - {{ prefix: /v1/rates/, key: {{ in: segment, form: hash }}, deduplicates: true }}
+      - {{ prefix: /v1/members/, key: {{ in: segment, form: hash }}, deduplicates: true }}
+      - {{ prefix: /, key: {{ in: none }}, deduplicates: true }}
     hooks:
       split: {{ prepare: public.prepare_split, cleanup: public.clean_up_split }}
       import:
@@ -94,7 +94,7 @@ pub(crate) fn manifest(networks: &Networks, lists: Option<&[&str]>) -> String {
     instances: 1
     port: 9100
     routes:
-      - {{ prefix: /v1/lists/, key: {{ in: segment, form: hash }} }}
+      - {{ prefix: /v1/lists/, key: {{ in: segment, form: hash }}, deduplicates: true }}
 "
         );
     }

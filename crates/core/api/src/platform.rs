@@ -259,6 +259,10 @@ pub struct RouteRule {
     /// it at the application, and forwards the request under its key or to the legacy system.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub aliases: bool,
+    /// Declares that the application executes a write at most once for each `Idempotency-Key`, also while the first attempt
+    /// is still running. Only then is a write sent again after it may have been executed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deduplicates: bool,
 }
 
 /// The limits of one route. An omitted one has the gateway's default.

@@ -27,7 +27,12 @@ pub const HEADER_CALLER: &str = "dujiang-caller";
 pub const HEADER_API_KEY: &str = "x-api-key";
 /// The `Upgrade` protocol with which a gateway requests a tunnel to an instance's port, for gRPC.
 pub const UPGRADE_TUNNEL: &str = "dujiang-tunnel";
-/// Header that makes a write safe to retry.
+/// Header of a request that its sender repeats until it succeeds. Gateways refuse it unless the route deduplicates.
+pub const HEADER_AT_LEAST_ONCE: &str = "dujiang-at-least-once";
+/// Response header with which a sidecar marks its program's errors. A program may relay another service's "not executed"
+/// after it has written something itself, so gateways do not take such an error as proof. They remove the header.
+pub const HEADER_PROGRAM_ERROR: &str = "dujiang-program-error";
+/// Header that makes a write safe to retry on a route that deduplicates.
 pub const HEADER_IDEMPOTENCY_KEY: &str = "idempotency-key";
 /// Response header that marks the replay of an earlier response with the same idempotency key.
 pub const HEADER_IDEMPOTENCY_REPLAYED: &str = "idempotency-replayed";

@@ -143,6 +143,11 @@ impl CompiledApplication {
         alias_range(self.rule(path)?, path)
     }
 
+    /// Whether the route that serves a path executes a write at most once for each idempotency key.
+    pub fn deduplicates(&self, path: &str) -> bool {
+        self.rule(path).is_some_and(|rule| rule.deduplicates)
+    }
+
     /// The limits of the route that serves a path.
     pub fn limits(&self, path: &str) -> RouteLimits {
         self.rule(path).and_then(|rule| rule.limits).unwrap_or_default()

@@ -22,7 +22,13 @@ fn main() -> Result<(), Box<dyn Error>> {
     let application = AppId::new("shop")?;
     let key = KeySource::Header { name: "x-customer".to_owned(), form: KeyForm::Hash };
     let route = ApplicationRoute {
-        routes: vec![RouteRule { prefix: "/".to_owned(), key, limits: None, aliases: false }],
+        routes: vec![RouteRule {
+            prefix: "/".to_owned(),
+            key,
+            limits: None,
+            aliases: false,
+            deduplicates: false,
+        }],
         instances: BTreeMap::from([(host.clone(), vec![instance.parse()?])]),
         ..ApplicationRoute::default()
     };

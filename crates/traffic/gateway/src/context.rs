@@ -76,6 +76,14 @@ impl Route {
         self.application().is_some_and(|application| application.has_sidecars)
     }
 
+    /// Whether the request may be sent again after an attempt that may have been executed (RFC 9110, section 9.2.2). A
+    /// client's idempotency key alone proves nothing, because most programs ignore it.
+    pub(crate) fn may_resend(&self, request: &ValidRequest<'_>) -> bool {
+        let deduplicates = |application: &CompiledApplication| application.deduplicates(request.path);
+
+        request.is_read() || request.has_idempotency_key() && self.application().is_some_and(deduplicates)
+    }
+
     /// The grant that permits the request, and its edge.
     pub(crate) fn grant(&self) -> Option<(&Grant, &EdgeView)> {
         Some((
@@ -116,6 +124,11 @@ pub(crate) struct UpstreamRequest<'r> {
 }
 
 impl RequestContext<'_> {
+    /// [`Route::may_resend`] for the route of the last attempt.
+    pub(crate) fn may_resend(&self, request: &ValidRequest<'_>) -> bool {
+        self.route.as_ref().map_or_else(|| request.is_read(), |route| route.may_resend(request))
+    }
+
     /// Routes the request with the current table.
     pub(crate) fn route(&mut self, request: &ValidRequest<'_>) -> Result<Route, Problem> {
         if let Some(route) = self.route.as_ref().filter(|route| self.worker.is_current(&route.view)) {

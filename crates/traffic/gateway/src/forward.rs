@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use dujiang_api::error::PROBLEM_MEDIA_TYPE;
-use dujiang_api::protocol::HEADER_HOP;
+use dujiang_api::protocol::{HEADER_HOP, HEADER_PROGRAM_ERROR};
 use dujiang_api::{Code, Problem};
 use dujiang_routing::{Destination, Target};
 use http::{HeaderMap, HeaderValue, Response, StatusCode, header};
@@ -49,6 +49,10 @@ impl RequestContext<'_> {
             Err(problem) if problem.is_not_executed() => return AttemptResult::NotExecuted(problem),
             Err(problem) => return AttemptResult::Response(problem_response(&problem)),
         };
+        if outgoing.unknown && !route.may_resend(outgoing.request) {
+            return AttemptResult::Unknown("The route changed after an attempt that received no response.");
+        }
+
         let alias = route.application().and_then(|application| application.alias(outgoing.request.path));
         match alias.filter(|_| !self.client.is_gateway()) {
             Some(alias) => Box::pin(self.attempt_alias(outgoing, route, alias)).await,
@@ -188,11 +192,7 @@ impl RequestContext<'_> {
         target: &Rc<Upstream>,
     ) -> Result<(ResponseHead, Connection, bool), ForwardError> {
         self.stats.upstream = Some(target.address);
-        // An external system may ignore the idempotency key.
-        let retryable = match route.target {
-            Target::Backend(_) => outgoing.request.is_read(),
-            Target::Unit(_) | Target::Application(_) => outgoing.request.is_retryable(),
-        };
+        let retryable = route.may_resend(outgoing.request);
         if let Some(idle) = target.take_idle(!retryable) {
             self.worker.counts.upstream_reused.add(1);
             match self.exchange_over(idle, outgoing, route, target).await {
@@ -230,7 +230,7 @@ impl RequestContext<'_> {
             if let Ok(result) = tokio::time::timeout(TICK, exchange.run()).await {
                 break result.map_err(|error| classify_error(&error, exchange.sent, target));
             }
-            let retryable = outgoing.request.is_retryable();
+            let retryable = route.may_resend(outgoing.request);
             if let Some(failed) = watchdog.check(self, retryable, route, target, &exchange) {
                 break Err((failed, false));
             }
@@ -280,12 +280,22 @@ impl RequestContext<'_> {
         *response.status_mut() = status;
         *response.headers_mut() = headers;
         // Retries are left to the gateway that the client connected to.
-        if self.client.is_gateway() || !may_be_retryable(&response) {
+        if self.client.is_gateway() {
+            return AttemptResult::Response(response);
+        }
+
+        let is_program_error = response.headers_mut().remove(HEADER_PROGRAM_ERROR).is_some();
+        if !may_be_retryable(&response) {
+            return AttemptResult::Response(response);
+        }
+
+        let may_resend = self.may_resend(outgoing.request);
+        if is_program_error && !may_resend {
             return AttemptResult::Response(response);
         }
         let (response, problem) = Box::pin(read_problem(response)).await;
         match problem {
-            Some(problem) => classify(outgoing, response, problem),
+            Some(problem) => classify(outgoing, may_resend, response, problem),
             None => AttemptResult::Response(response),
         }
     }
@@ -326,11 +336,12 @@ fn has_media_type(headers: &HeaderMap, expected: &str) -> bool {
 /// Decides whether an upstream problem is retried or returned.
 fn classify(
     outgoing: &UpstreamRequest<'_>,
+    may_resend: bool,
     response: Response<ResponseBody>,
     problem: Problem,
 ) -> AttemptResult {
     let replayable = outgoing.payload.is_replayable();
-    let retryable = replayable && outgoing.request.is_retryable();
+    let retryable = replayable && may_resend;
     match problem.platform_code() {
         _ if problem.is_not_executed() && (replayable || outgoing.unknown) => {
             AttemptResult::NotExecuted(problem)

@@ -34,7 +34,7 @@ impl RequestContext<'_> {
                     let has_budget = || {
                         self.route.as_ref().and_then(Route::grant).is_none_or(|(_, edge)| edge.try_retry())
                     };
-                    if !(outgoing.request.is_retryable() && has_budget()) {
+                    if !(self.may_resend(outgoing.request) && has_budget()) {
                         break give_up(outgoing, &problem::unknown(reason));
                     }
                     problem::unavailable(reason)

@@ -5,7 +5,8 @@ use std::rc::Rc;
 use std::time::{Duration, Instant, SystemTime};
 
 use dujiang_api::protocol::{
-    HEADER_CALLER, HEADER_IDEMPOTENCY_KEY, HEADER_KEY_SCOPE, HEADER_SERVICE, HEADER_WRITTEN, scoped_key,
+    HEADER_AT_LEAST_ONCE, HEADER_CALLER, HEADER_IDEMPOTENCY_KEY, HEADER_KEY_SCOPE, HEADER_SERVICE,
+    HEADER_WRITTEN, scoped_key,
 };
 use dujiang_api::{Code, Problem};
 use dujiang_routing::Target;
@@ -102,6 +103,12 @@ impl RequestContext<'_> {
         let route = self.route(request)?;
         if (self.client.is_external || route.grant.is_some()) && is_internal_path(request.parts.uri.path()) {
             return Err(Problem::new(Code::RouteUnknown, "This path is not served on the client port."));
+        }
+        if request.parts.headers.contains_key(HEADER_AT_LEAST_ONCE) && !route.may_resend(request) {
+            return Err(Problem::new(
+                Code::RouteUnknown,
+                "A message can arrive twice. Deduplicate by Idempotency-Key, and set `deduplicates: true` on the route.",
+            ));
         }
         if route.grant().is_some_and(|(grant, edge)| !edge.admit(grant.requests_per_second, self.started)) {
             return Err(

@@ -87,11 +87,8 @@ impl<'r> ValidRequest<'r> {
         }
     }
 
-    /// Whether the request is safe to resend after possible execution: it is a read or has an idempotency
-    /// key.
-    pub(crate) fn is_retryable(&self) -> bool {
-        self.is_read()
-            || matches!(self.header(HEADER_IDEMPOTENCY_KEY), HeaderText::One(key) if !key.is_empty())
+    pub(crate) fn has_idempotency_key(&self) -> bool {
+        matches!(self.header(HEADER_IDEMPOTENCY_KEY), HeaderText::One(key) if !key.is_empty())
     }
 
     pub(crate) fn is_read(&self) -> bool {

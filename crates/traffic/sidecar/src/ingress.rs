@@ -9,13 +9,15 @@ use std::time::Duration;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
-use axum::http::{Extensions, HeaderMap, StatusCode, Uri, Version, header};
+use axum::http::{Extensions, HeaderMap, HeaderValue, StatusCode, Uri, Version, header};
 use axum::response::{IntoResponse, Response};
 use axum::routing::get;
 use dujiang_api::canary::HEADER_STABLE;
 use dujiang_api::error::chain;
 use dujiang_api::instances::InstanceTemplate;
-use dujiang_api::protocol::{HEADER_EPOCH, HEADER_SERVICE, HEADER_UNIT, UPGRADE_TUNNEL};
+use dujiang_api::protocol::{
+    HEADER_EPOCH, HEADER_PROGRAM_ERROR, HEADER_SERVICE, HEADER_UNIT, UPGRADE_TUNNEL,
+};
 use dujiang_api::{Code, Epoch, Problem, UnitId};
 use dujiang_pki::{Acceptor, AllowedPeers, Peer, Role, TlsListener};
 use dujiang_service::http::{Limits, Server, Stream, problem_response};
@@ -206,6 +208,9 @@ impl Upstream {
         }
         let mut response = self.send(request).await?;
         *response.version_mut() = Version::HTTP_11;
+        if response.status() >= StatusCode::BAD_REQUEST {
+            response.headers_mut().insert(HEADER_PROGRAM_ERROR, HeaderValue::from_static("1"));
+        }
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             let upgraded = upgrade::on(&mut response);
             tokio::spawn(splice(upgrade, async { upgraded.await.ok().map(TokioIo::new) }));

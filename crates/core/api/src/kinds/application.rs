@@ -276,7 +276,8 @@ fn validate_hostnames(application: &Application, others: &ResourceSet, errors: &
 
 fn validate_routes(routes: &[RouteRule], errors: &mut FieldErrors) {
     errors.length("spec.routes", routes.len(), 0..=ROUTES_MAX);
-    for (index, RouteRule { prefix, key, limits, aliases }) in routes.iter().enumerate().take(ROUTES_MAX) {
+    for (index, RouteRule { prefix, key, limits, aliases, .. }) in routes.iter().enumerate().take(ROUTES_MAX)
+    {
         let field = |name| format!("spec.routes[{index}].{name}");
         let limits = limits.unwrap_or_default();
         errors.range(&field("limits.timeout_s"), limits.timeout_s.unwrap_or(1), 1..=3_600);

@@ -16,7 +16,7 @@ fn host(name: &str) -> HostId {
 }
 
 fn rule(prefix: &str, key: KeySource) -> RouteRule {
-    RouteRule { prefix: prefix.to_owned(), key, limits: None, aliases: false }
+    RouteRule { prefix: prefix.to_owned(), key, limits: None, aliases: false, deduplicates: false }
 }
 
 fn unit(name: &str, home: &str, mode: Mode, slots: &str) -> UnitRoute {

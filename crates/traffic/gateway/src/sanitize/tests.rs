@@ -122,15 +122,16 @@ fn ignores_headers_listed_in_connection() {
     );
     let sanitized = ValidRequest::new(&parts).ok().unwrap();
     assert_eq!(sanitized.header("x-customer"), HeaderText::Absent);
-    assert!(!sanitized.is_retryable());
+    assert!(!sanitized.has_idempotency_key());
     assert!(serialize(&parts, &client()).contains("host: h\r\n"));
 }
 
 #[test]
-fn reads_and_keyed_writes_are_retryable() {
+fn recognizes_reads_and_keyed_writes() {
     let retryable = |method: &str, key: &[(&str, &str)]| {
         let parts = parts(method, "/", &[&[("host", "h")], key].concat());
-        ValidRequest::new(&parts).ok().unwrap().is_retryable()
+        let request = ValidRequest::new(&parts).ok().unwrap();
+        request.is_read() || request.has_idempotency_key()
     };
     assert!(retryable("GET", &[]) && retryable("HEAD", &[]));
     assert!(!retryable("POST", &[]) && !retryable("PUT", &[]) && !retryable("DELETE", &[]));

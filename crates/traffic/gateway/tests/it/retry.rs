@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use dujiang_api::Code;
+use dujiang_api::protocol::{HEADER_AT_LEAST_ONCE, HEADER_PROGRAM_ERROR};
+use dujiang_api::{Code, Problem};
+use dujiang_routing::RoutingTable;
 use tokio::sync::Semaphore;
 
 use crate::support::{Action, Fixture, Instance, RawClient, customer, get, host, post, table, wait_until};
@@ -174,4 +176,72 @@ async fn only_first_gateway_retries() {
     );
     assert_eq!(instance_2.requests().len(), 1);
     wait_until("nothing follows", || instance_2.requests().len() == 1).await;
+}
+
+fn without_deduplication(mut table: RoutingTable) -> RoutingTable {
+    for route in table.applications.values_mut().flat_map(|application| &mut application.routes) {
+        route.deduplicates = false;
+    }
+    table
+}
+
+/// A program's response that repeats the error of a service that it called.
+fn relayed_error(code: Code) -> Action {
+    let body = serde_json::to_string(&Problem::new(code, "from another service")).unwrap();
+    Action::bytes(&format!(
+        "HTTP/1.1 503 Service Unavailable\r\ncontent-type: application/problem+json\r\n\
+         {HEADER_PROGRAM_ERROR}: 1\r\ncontent-length: {}\r\n\r\n{body}",
+        body.len()
+    ))
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn keyed_write_is_sent_once_unless_the_route_deduplicates() {
+    for (failure, code) in [
+        (Action::Close, Code::OutcomeUnknown),
+        (Action::Wait(Arc::new(Semaphore::new(0))), Code::OutcomeUnknown),
+        (Action::Problem(Code::OutcomeUnknown), Code::OutcomeUnknown),
+        (relayed_error(Code::UnitUnavailable), Code::UnitUnavailable),
+    ] {
+        let instance = fails_once(failure.clone()).await;
+        let table = without_deduplication(table(1, &[instance.address]));
+        let fixture = Fixture::start_with(table, |options| {
+            if matches!(failure, Action::Wait(_)) {
+                options.limits.first_byte_max = Duration::from_millis(500);
+            }
+        })
+        .await;
+
+        let mut client = RawClient::connect(fixture.clients()).await;
+        let response = client.request(&post("/pay", "c1", Some("k"), "x")).await;
+
+        assert_eq!(response.code(), Some(code), "{failure:?}");
+        assert_eq!(response.header(HEADER_PROGRAM_ERROR), None);
+        wait_until("the request arrives", || !instance.requests().is_empty()).await;
+        assert_eq!(instance.requests().len(), 1, "{failure:?}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn unexecuted_write_is_retried_on_any_route() {
+    let instance = fails_once(Action::Problem(Code::UnitMoved)).await;
+    let fixture = Fixture::start(without_deduplication(table(1, &[instance.address]))).await;
+
+    let mut client = RawClient::connect(fixture.clients()).await;
+    assert_eq!(client.request(&post("/pay", "c1", None, "x")).await.text(), "again");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn message_needs_a_route_that_deduplicates() {
+    let instance = Instance::ok().await;
+    let fixture = Fixture::start(without_deduplication(table(1, &[instance.address]))).await;
+    let header = format!("\r\n{HEADER_AT_LEAST_ONCE}: 1\r\n\r\n");
+    let message = post("/pay", "c1", Some("k"), "x").replace("\r\n\r\n", &header);
+
+    let refused = RawClient::connect(fixture.clients()).await.request(&message).await;
+    assert_eq!(refused.code(), Some(Code::RouteUnknown));
+    assert!(instance.requests().is_empty());
+
+    fixture.publish(table(2, &[instance.address])).await;
+    assert_eq!(RawClient::connect(fixture.clients()).await.request(&message).await.status, 200);
 }

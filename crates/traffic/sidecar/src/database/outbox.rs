@@ -7,8 +7,9 @@ use axum::body::Body;
 use axum::extract::Request;
 use axum::http::{HeaderMap, Method, StatusCode};
 use bytes::Bytes;
+use dujiang_api::Problem;
 use dujiang_api::error::chain;
-use dujiang_api::protocol::{HEADER_EPOCH, HEADER_IDEMPOTENCY_KEY, HEADER_UNIT};
+use dujiang_api::protocol::{HEADER_AT_LEAST_ONCE, HEADER_EPOCH, HEADER_IDEMPOTENCY_KEY, HEADER_UNIT};
 use dujiang_api::workload::JobSpec;
 use futures_util::future::join_all;
 use jiff::Timestamp;
@@ -27,6 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const DELIVERY_TIMEOUT: Duration = Duration::from_secs(25);
 /// Covers the statements before and after the deliveries.
 const ROUND_TIMEOUT: Duration = Duration::from_secs(40);
+/// The longest error response whose detail is recorded.
+const PROBLEM_BYTES_MAX: usize = 2_048;
 /// Claims messages for longer than a delivery. The claim is replicated, and therefore so are the messages.
 const CLAIM: &str = "BEGIN;
     UPDATE outbox.messages SET attempts = attempts + 1, next_attempt_at = now() + interval '30 seconds' WHERE id = ANY (ARRAY(
@@ -181,7 +184,7 @@ impl Worker<'_> {
             let header = name.parse::<axum::http::HeaderName>().ok().zip(value.parse().ok());
             parsed.extend([header.ok_or_else(|| invalid(format!("the header {name:?} is invalid")))?]);
         }
-        let status = if is_job == "t" {
+        let response = if is_job == "t" {
             let Primary { unit, epoch, .. } = self.primary;
             let request = Request::post(path)
                 .header(HEADER_UNIT, unit.as_str())
@@ -190,15 +193,19 @@ impl Worker<'_> {
             let mut request =
                 request.body(Body::from(body.clone())).map_err(|error| invalid(error.to_string()))?;
             request.headers_mut().extend(parsed);
-            self.upstream.send(request).await.map_err(|problem| transient(problem.detail))?.status()
+            self.upstream.send(request).await.map_err(|problem| transient(problem.detail))?
         } else {
             let request = egress::request(self.context, Method::POST, &service, &path)
                 .map_err(|problem| invalid(problem.detail))?;
-            let response = request.headers(parsed).body(body.clone()).send().await;
-            response
-                .map_err(|error| DeliveryError { reason: chain(&error), is_final: error.is_builder() })?
-                .status()
+            let request = request.headers(parsed).header(HEADER_AT_LEAST_ONCE, "1").body(body.clone());
+            let response = request
+                .send()
+                .await
+                .map_err(|error| DeliveryError { reason: chain(&error), is_final: error.is_builder() })?;
+            axum::http::Response::from(response).map(Body::new)
         };
+
+        let status = response.status();
         if status.is_success() {
             return Ok(());
         }
@@ -207,6 +214,15 @@ impl Worker<'_> {
             status,
             StatusCode::BAD_REQUEST | StatusCode::PAYLOAD_TOO_LARGE | StatusCode::UNPROCESSABLE_ENTITY
         );
-        Err(DeliveryError { reason: format!("the response was {status}"), is_final })
+        let detail = problem_detail(response.into_body()).await.unwrap_or_default();
+        Err(DeliveryError { reason: format!("the response was {status}{detail}"), is_final })
     }
+}
+
+/// The explanation in a body with problem details, after a colon. It is escaped, because SQL text cannot contain NUL.
+async fn problem_detail(body: Body) -> Option<String> {
+    let body = axum::body::to_bytes(body, PROBLEM_BYTES_MAX).await.ok()?;
+    let problem: Problem = serde_json::from_slice(&body).ok()?;
+
+    Some(format!(": {}", problem.detail.escape_debug()))
 }

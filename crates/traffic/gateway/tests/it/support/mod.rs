@@ -50,17 +50,25 @@ pub(crate) fn table(version: u64, instances: &[SocketAddr]) -> RoutingTable {
         key: KeySource::Header { name: name.to_owned(), form: KeyForm::Hash },
         limits: None,
         aliases: false,
+        deduplicates: true,
     };
     let segment = |prefix: &str, form| RouteRule {
         prefix: prefix.to_owned(),
         key: KeySource::Segment { form },
         limits: None,
         aliases: false,
+        deduplicates: true,
     };
     let routes = vec![
         segment("/customers/", KeyForm::Hash),
         segment("/orders/", KeyForm::Numeric { length: 18, check_digit: Some(CheckDigit::Iso7064Mod11_10) }),
-        RouteRule { prefix: "/open/".to_owned(), key: KeySource::None, limits: None, aliases: false },
+        RouteRule {
+            prefix: "/open/".to_owned(),
+            key: KeySource::None,
+            limits: None,
+            aliases: false,
+            deduplicates: true,
+        },
         header("/", "x-customer"),
     ];
     let route = |name: &str, slots: &str| UnitRoute {
