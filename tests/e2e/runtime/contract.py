@@ -339,6 +339,16 @@ class Contract(RuntimeTestCase):
         self.assertIsNone(application.cache(f"GET {key}"))
         self.assertEqual(application.cache(f"WATCH {key}:version", *fill, session=key), ["OK"])
 
+    def assert_cancellable(self, session):
+        for method in ["protocol", "parameter", "literal"]:
+            self.assertEqual(shop().invoke("cancel", session=session, method=method), "57014", method)
+        self.assertEqual(shop().sql(["SELECT count(*) FROM commits WHERE client = %s", session]), [[0]])
+
+    def test_cancelled_statement_does_not_commit(self):
+        session = unique("cancelled")
+        shop().sql("SELECT 1", session=session)
+        self.assert_cancellable(session)
+
     def test_move_away_and_back(self):
         application, key, kept, temporary = shop(), unique("price"), unique("kept"), unique("temporary")
         home, doubled = application.describe(), ["SELECT 2 * %s", 21]
@@ -380,6 +390,8 @@ class Contract(RuntimeTestCase):
             self.assertEqual(application.sql("EXECUTE tripled (5)", session=kept), [[15]])
             query = "SELECT current_setting('work_mem'), current_setting('app.tenant')"
             self.assertEqual(application.sql(query, session=kept), [["5MB", "emei"]])
+        with self.subTest("its statements can still be cancelled"):
+            self.assert_cancellable(kept)
         with self.subTest("a session with a temporary table gets a retryable error"):
             result = application.invoke("sqlstate", query="SELECT * FROM scratch", session=temporary)
             self.assertEqual(result["sqlstate"], "57P01", result)

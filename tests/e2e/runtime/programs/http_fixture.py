@@ -123,6 +123,23 @@ class Actions:
         sqlstate = result.error_field(psycopg.pq.DiagnosticField.SQLSTATE) or b""
         return {"sqlstate": sqlstate.decode(), "message": result.error_message.decode()}
 
+    def cancel(self, session, method):
+        """Cancels a slow INSERT as drivers do, by the key that the session got when it connected. Returns its SQLSTATE."""
+        connection = sql_sessions[session]
+        statement, pid = f"INSERT INTO commits SELECT '{session}', 1 FROM pg_sleep(10)", connection.info.backend_pid
+        connection.pgconn.send_query(statement.encode())
+        with connect() as other:
+            while not execute(other, ["SELECT 1 FROM pg_stat_activity WHERE wait_event = 'PgSleep' AND query = %s", statement]):
+                time.sleep(WRITE_INTERVAL)
+            if method == "protocol":
+                connection.cancel()
+            elif method == "parameter":
+                other.execute("SELECT pg_cancel_backend(%s);", [str(pid)])
+            else:
+                other.execute(f"SELECT pg_cancel_backend({pid})")
+        [result] = iter(connection.pgconn.get_result, None)
+        return (result.error_field(psycopg.pq.DiagnosticField.SQLSTATE) or b"").decode()
+
     def cache(self, commands, session=None, url=None):
         """Returns the reply to the last command. A named session stays open."""
         pool = redis.ConnectionPool.from_url(url or os.environ["REDIS_URL"], decode_responses=True, socket_timeout=5)

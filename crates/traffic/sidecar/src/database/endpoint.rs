@@ -2,22 +2,23 @@
 
 use std::collections::HashMap;
 use std::io;
-use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, Weak};
 use std::time::Duration;
 
-use bytes::{Bytes, BytesMut};
+use bytes::BytesMut;
 use dujiang_api::validation::join;
 use dujiang_api::{Epoch, UnitId};
 use dujiang_service::lock;
+use futures_util::FutureExt as _;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::time::{Instant, timeout};
 
 use super::barrier::Barrier;
+use super::cancellation::{Backend, CancelTargets, Registration};
 use super::relay::{ClientSession, End, relay};
 use super::server::{Primary, ServerSession};
-use super::session_state::{ObservedState, SavedSession};
+use super::session_state::ObservedState;
 use super::wire::{CANCEL_REQUEST, Fatal, GSS_REQUEST, SSL_REQUEST, frame, integer, invalid, strings};
 use crate::context::{Context, RETRY_DELAY, Routes, accept};
 
@@ -34,13 +35,12 @@ struct Endpoint {
     context: Arc<Context>,
     /// A barrier, and its server session, end with the last client session of their epoch.
     barriers: Mutex<HashMap<(UnitId, Epoch), Weak<Barrier>>>,
-    /// The address and key of each client's server session, by the key that the client was given.
-    cancel_targets: Mutex<HashMap<[u8; 8], (SocketAddr, Bytes)>>,
+    cancel_targets: CancelTargets,
 }
 
 pub(crate) async fn serve(context: Arc<Context>, listener: TcpListener) {
     let endpoint =
-        Arc::new(Endpoint { context, barriers: Mutex::default(), cancel_targets: Mutex::default() });
+        Arc::new(Endpoint { context, barriers: Mutex::default(), cancel_targets: CancelTargets::default() });
     accept(listener, |stream| endpoint.clone().serve_client(stream)).await;
 }
 
@@ -76,12 +76,34 @@ async fn read_packet(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
     Ok(packet)
 }
 
+fn backend(primary: &Primary, session: &ServerSession) -> Backend {
+    Backend { server: primary.location.address, key: session.key.clone() }
+}
+
+/// Resolves when a client cancels a statement that a move is holding, which must then not run on the next primary.
+async fn cancelled_while_held(client: &ClientSession, registration: &Registration<'_>) -> Fatal {
+    loop {
+        registration.cancelled().await;
+
+        // Cancelling an idle session has no effect.
+        if !client.received.is_empty() || client.stream.peek(&mut [0]).now_or_never().is_some() {
+            return Fatal::new(
+                "57014",
+                "the statement was cancelled during a move, and has not run; reconnect",
+            );
+        }
+    }
+}
+
 impl Endpoint {
     async fn serve_client(self: Arc<Self>, stream: TcpStream) {
-        let (received, sendable, key) = (BytesMut::new(), BytesMut::new(), rand::random());
-        let mut client = ClientSession { stream, received, sendable, state: ObservedState::default() };
-        let result = self.run_session(&mut client, key).await;
-        lock(&self.cancel_targets).remove(&key);
+        let mut client = ClientSession {
+            stream,
+            received: BytesMut::new(),
+            sendable: BytesMut::new(),
+            state: ObservedState::default(),
+        };
+        let result = self.run_session(&mut client).await;
         if let Err(error) = result {
             tracing::warn!(
                 sqlstate = error.sqlstate,
@@ -93,35 +115,60 @@ impl Endpoint {
         }
     }
 
-    async fn run_session(&self, client: &mut ClientSession, key: [u8; 8]) -> Result<(), Fatal> {
+    async fn run_session(&self, client: &mut ClientSession) -> Result<(), Fatal> {
         client.stream.set_nodelay(true)?;
         let startup = timeout(EXCHANGE_TIMEOUT, self.authenticate(&mut client.stream))
             .await
             .map_err(io::Error::from)?;
         let Some(startup) = startup? else { return Ok(()) };
-        let (mut routes, mut saved) = (self.context.routes.subscribe(), None::<SavedSession>);
-        loop {
-            let (primary, mut server) = self.connect(&startup).await?;
-            if let Some(saved) = &saved {
-                timeout(EXCHANGE_TIMEOUT, saved.restore(&mut server)).await.map_err(io::Error::from)??;
-            } else {
-                let [ok, key, ready] = [(b'R', &[0; 4][..]), (b'K', &key), (b'Z', b"I")]
-                    .map(|(kind, body)| frame(Some(kind), body));
-                client.sendable.extend_from_slice(&[&ok[..], &server.parameters, &key, &ready].concat());
+        let mut routes = self.context.routes.subscribe();
+
+        let (mut primary, mut server, registration) = loop {
+            let (primary, server) = self.connect(&startup).await?;
+            match self.cancel_targets.register(backend(&primary, &server)) {
+                Some(registration) => break (primary, server, registration),
+                None => server.close().await,
             }
-            lock(&self.cancel_targets).insert(key, (primary.location.address, server.key.clone()));
-            let end = relay(client, &mut server, &self.barrier(primary), &mut routes).await?;
+        };
+
+        // AuthenticationOk, ParameterStatus, BackendKeyData and ReadyForQuery.
+        client.sendable.unsplit(frame(Some(b'R'), &[0; 4]));
+        client.sendable.extend_from_slice(&server.parameters);
+        client.sendable.unsplit(frame(Some(b'K'), &registration.key()));
+        client.sendable.unsplit(frame(Some(b'Z'), b"I"));
+
+        loop {
+            let end =
+                relay(client, &mut server, &self.barrier(primary), &self.cancel_targets, &mut routes).await?;
             if end == End::Disconnected {
                 let _ = timeout(EXCHANGE_TIMEOUT, server.close()).await;
                 return Ok(());
             }
-            saved = Some(
-                timeout(EXCHANGE_TIMEOUT, client.state.save(&mut server))
-                    .await
-                    .map_err(io::Error::from)??,
-            );
-            server.close().await;
+
+            registration.set_backend(None);
+            (primary, server) = tokio::select! {
+                biased;
+                error = cancelled_while_held(client, &registration) => return Err(error),
+                moved = Box::pin(self.follow_move(&client.state, server, &startup)) => moved?,
+            };
+            registration.set_backend(Some(backend(&primary, &server)));
         }
+    }
+
+    /// Replaces an idle session by one with the same state on the unit's next primary.
+    async fn follow_move(
+        &self,
+        state: &ObservedState,
+        mut old: ServerSession,
+        startup: &Startup,
+    ) -> Result<(Primary, ServerSession), Fatal> {
+        let saved = timeout(EXCHANGE_TIMEOUT, state.save(&mut old)).await.map_err(io::Error::from)??;
+        old.close().await;
+
+        let (primary, mut new) = self.connect(startup).await?;
+        timeout(EXCHANGE_TIMEOUT, saved.restore(&mut new)).await.map_err(io::Error::from)??;
+
+        Ok((primary, new))
     }
 
     /// Reads the startup packet and checks the password. Returns `None` after a cancel request.
@@ -130,7 +177,9 @@ impl Endpoint {
             let packet = read_packet(stream).await?;
             match integer(&packet) {
                 Some(SSL_REQUEST | GSS_REQUEST) => stream.write_all(b"N").await?,
-                Some(CANCEL_REQUEST) => return Ok(self.cancel(&packet[4..]).await.map(|()| None)?),
+                Some(CANCEL_REQUEST) => {
+                    return Ok(self.cancel_targets.cancel(&packet[4..]).await.map(|()| None)?);
+                }
                 Some(version) if version >> 16 == 3 => break packet,
                 _ => return Err(Fatal::new("0A000", "only protocol version 3 is supported")),
             }
@@ -151,14 +200,6 @@ impl Endpoint {
             return Err(Fatal::new("28P01", "password authentication failed; use DATABASE_URL"));
         }
         Ok(Some(Startup::parse(&packet[4..])))
-    }
-
-    async fn cancel(&self, key: &[u8]) -> io::Result<()> {
-        let Some((address, key)) = lock(&self.cancel_targets).get(key).cloned() else { return Ok(()) };
-        let mut stream = TcpStream::connect(address).await?;
-        stream.write_all(&frame(None, &[&CANCEL_REQUEST.to_be_bytes()[..], &key].concat())).await?;
-        // The client relies on the close to know that the request was delivered.
-        stream.read(&mut [0]).await.map(drop)
     }
 
     /// The unit with this name, or the only unit if the name is the application's.

@@ -4,6 +4,7 @@
 //! restored on the new primary. No response that implies a commit reaches a client before the commit is replicated.
 
 mod barrier;
+mod cancellation;
 mod endpoint;
 mod outbox;
 mod relay;

@@ -8,6 +8,7 @@ use tokio::net::TcpStream;
 use tokio::sync::watch;
 
 use super::barrier::Barrier;
+use super::cancellation::CancelTargets;
 use super::server::{Primary, ServerSession};
 use super::session_state::ObservedState;
 use super::tracker::Tracker;
@@ -41,6 +42,7 @@ pub(super) async fn relay(
     client: &mut ClientSession,
     server: &mut ServerSession,
     barrier: &Barrier,
+    cancel_targets: &CancelTargets,
     routes: &mut watch::Receiver<Routes>,
 ) -> Result<End, Fatal> {
     let (mut tracker, mut requests, mut needs_flush) = (Tracker::default(), BytesMut::new(), false);
@@ -85,6 +87,8 @@ pub(super) async fn relay(
             }
             tracker.on_request(message.kind());
             client.state.on_request(&message);
+            let message =
+                cancel_targets.translate(&message, barrier.primary.location.address).unwrap_or(message);
             requests.extend_from_slice(&message.0);
             needs_flush = true;
         }

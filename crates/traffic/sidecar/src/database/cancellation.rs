@@ -1,0 +1,219 @@
+//! Directs the cancellation of a statement to the backend that serves its client now.
+//!
+//! A client learns its backend's process ID once, from `BackendKeyData`, and later names it in a `CancelRequest` or passes
+//! it to `pg_cancel_backend`. It gets the real ID. The protocol cannot announce another one after a move, so both uses are
+//! translated from then on.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex};
+
+use bytes::Bytes;
+use dujiang_service::lock;
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::sync::Notify;
+
+use super::wire::{CANCEL_REQUEST, Message, frame, integer, strings};
+
+const SIGNAL_FUNCTIONS: [&str; 2] = ["pg_cancel_backend", "pg_terminate_backend"];
+
+/// A server process.
+#[derive(Debug, Clone)]
+pub(super) struct Backend {
+    pub(super) server: SocketAddr,
+    /// The body of its `BackendKeyData`.
+    pub(super) key: Bytes,
+}
+
+impl Backend {
+    fn pid(&self) -> u32 {
+        integer(&self.key).unwrap_or_default()
+    }
+}
+
+#[derive(Debug, Clone)]
+struct Target {
+    secret: [u8; 4],
+    /// `None` while a move holds the client.
+    backend: Option<Backend>,
+    cancelled: Arc<Notify>,
+}
+
+/// The sidecar's clients, by the process ID that each was given.
+#[derive(Debug, Default)]
+pub(super) struct CancelTargets(Mutex<BTreeMap<u32, Target>>);
+
+/// A client's entry in [`CancelTargets`], which is removed on drop.
+pub(super) struct Registration<'a> {
+    targets: &'a CancelTargets,
+    pid: u32,
+    secret: [u8; 4],
+    cancelled: Arc<Notify>,
+}
+
+impl CancelTargets {
+    /// Adds a client. Returns `None` if another one was given the same process ID, by another server.
+    pub(super) fn register(&self, backend: Backend) -> Option<Registration<'_>> {
+        let pid = backend.pid();
+        let mut targets = lock(&self.0);
+        if targets.contains_key(&pid) {
+            return None;
+        }
+
+        let secret = rand::random();
+        let cancelled = Arc::new(Notify::new());
+        targets.insert(pid, Target { secret, backend: Some(backend), cancelled: cancelled.clone() });
+
+        Some(Registration { targets: self, pid, secret, cancelled })
+    }
+
+    /// Delivers a `CancelRequest`. Like PostgreSQL, it ignores an unknown key.
+    pub(super) async fn cancel(&self, key: &[u8]) -> io::Result<()> {
+        let target = integer(key).and_then(|pid| lock(&self.0).get(&pid).cloned());
+        let Some(target) = target.filter(|target| key.get(4..) == Some(&target.secret[..])) else {
+            return Ok(());
+        };
+        let Some(backend) = target.backend else {
+            target.cancelled.notify_waiters();
+            return Ok(());
+        };
+
+        let mut stream = TcpStream::connect(backend.server).await?;
+        stream.write_all(&frame(None, &[&CANCEL_REQUEST.to_be_bytes()[..], &backend.key].concat())).await?;
+
+        // The client relies on the close to know that the request was delivered.
+        stream.read(&mut [0]).await.map(drop)
+    }
+
+    /// Rewrites `SELECT pg_cancel_backend(PID)` for `server`, so that it reaches clients that have moved there. Returns
+    /// `None` for any other message, and for a named statement, which would outlive the mapping.
+    pub(super) fn translate(&self, message: &Message, server: SocketAddr) -> Option<Message> {
+        let start = match (message.kind(), message.body().first()) {
+            (b'Q', _) => 0,
+            (b'P', Some(0)) => 1,
+            _ => return None,
+        };
+        let (name, body) = message.body().split_at(start);
+        let sql = strings(body).next()?;
+        let (function, argument) = parse_signal_call(str::from_utf8(sql).ok()?)?;
+
+        let mut arms = Vec::new();
+        for (given, target) in &*lock(&self.0) {
+            let backend = target.backend.as_ref().filter(|backend| backend.server == server);
+            if let Some(current) = backend.map(Backend::pid).filter(|current| current != given) {
+                arms.push(format!("WHEN {given} THEN {current}"));
+            }
+        }
+        if arms.is_empty() {
+            return None;
+        }
+
+        let translated =
+            format!("SELECT {function}(CASE {argument}::int {} ELSE {argument}::int END)", arms.join(" "));
+        let body = [name, translated.as_bytes(), &body[sql.len()..]].concat();
+        Some(Message(frame(Some(message.kind()), &body).freeze()))
+    }
+}
+
+/// The function and its argument, if the whole statement is one call of a signal function on a number or `$1`.
+fn parse_signal_call(sql: &str) -> Option<(&str, &str)> {
+    let (keyword, call) = sql.trim().trim_end_matches(';').split_once(char::is_whitespace)?;
+    let (function, argument) = call.trim().strip_suffix(')')?.split_once('(')?;
+    let name = function.trim().trim_start_matches("pg_catalog.");
+    let argument = argument.trim();
+
+    let is_call = keyword.eq_ignore_ascii_case("SELECT")
+        && SIGNAL_FUNCTIONS.iter().any(|known| known.eq_ignore_ascii_case(name))
+        && (argument == "$1" || argument.parse::<u32>().is_ok());
+    is_call.then_some((function, argument))
+}
+
+impl Registration<'_> {
+    /// The body of the client's `BackendKeyData`.
+    pub(super) fn key(&self) -> Vec<u8> {
+        [self.pid.to_be_bytes(), self.secret].concat()
+    }
+
+    /// Records the client's backend after a move, or `None` during it.
+    pub(super) fn set_backend(&self, backend: Option<Backend>) {
+        if let Some(target) = lock(&self.targets.0).get_mut(&self.pid) {
+            target.backend = backend;
+        }
+    }
+
+    /// Waits for a `CancelRequest` that arrives while the client has no backend.
+    pub(super) async fn cancelled(&self) {
+        self.cancelled.notified().await;
+    }
+}
+
+impl Drop for Registration<'_> {
+    fn drop(&mut self) {
+        lock(&self.targets.0).remove(&self.pid);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::FutureExt as _;
+
+    use super::*;
+
+    fn backend(port: u16, pid: u32) -> Backend {
+        Backend { server: ([127, 0, 0, 1], port).into(), key: [pid.to_be_bytes(), [9; 4]].concat().into() }
+    }
+
+    #[test]
+    fn each_client_gets_a_real_and_unique_process_id() {
+        let targets = CancelTargets::default();
+        let first = targets.register(backend(1, 70)).unwrap();
+        assert_eq!(integer(&first.key()), Some(70));
+        assert!(targets.register(backend(2, 70)).is_none());
+
+        drop(first);
+        assert!(targets.register(backend(2, 70)).is_some());
+    }
+
+    #[test]
+    fn translates_only_signal_calls_and_only_after_a_move() {
+        let targets = CancelTargets::default();
+        let message = |kind, body: &str| Message(frame(Some(kind), body.as_bytes()).freeze());
+        let translate = |port, kind, body| targets.translate(&message(kind, body), backend(port, 0).server);
+        let parse = "\0SELECT pg_cancel_backend($1);\0\0\0";
+
+        let client = targets.register(backend(1, 70)).unwrap();
+        assert_eq!(translate(1, b'P', parse), None);
+
+        client.set_backend(Some(backend(2, 81)));
+        let expected = "\0SELECT pg_cancel_backend(CASE $1::int WHEN 70 THEN 81 ELSE $1::int END)\0\0\0";
+        assert_eq!(translate(2, b'P', parse), Some(message(b'P', expected)));
+        assert_eq!(translate(3, b'P', parse), None);
+
+        for other in [
+            "",
+            "SELECT abs(70)\0",
+            "SELECT pg_cancel_backend(pid) FROM f()\0",
+            "SELECT 'pg_cancel_backend(70)'\0",
+        ] {
+            assert_eq!(translate(2, b'Q', other), None, "{other}");
+        }
+    }
+
+    #[tokio::test]
+    async fn held_client_is_cancelled_only_with_its_key() {
+        let targets = CancelTargets::default();
+        let client = targets.register(backend(1, 70)).unwrap();
+        client.set_backend(None);
+        let mut cancelled = Box::pin(client.cancelled());
+        let mut guess = client.key();
+        guess[7] ^= 1;
+
+        for key in [Vec::new(), guess, client.key()] {
+            assert_eq!(cancelled.as_mut().now_or_never(), None);
+            targets.cancel(&key).await.unwrap();
+        }
+        assert_eq!(cancelled.now_or_never(), Some(()));
+    }
+}
