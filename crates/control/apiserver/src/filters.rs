@@ -102,9 +102,8 @@ pub(crate) async fn filter(State(app): State<App>, request: Request, next: Next)
     let media_type = response.headers().get(header::CONTENT_TYPE);
     let is_stream = media_type.is_some_and(|value| value.as_bytes().starts_with(b"text/event-stream"));
     Ok(match caller.session.filter(|_| is_stream) {
-        Some(session) => response.map(|body| {
-            Body::from_stream(body.into_data_stream().take_until(session_ended(app, session.token)))
-        }),
+        Some(session) => response
+            .map(|body| Body::from_stream(body.into_data_stream().take_until(access_changed(app, session)))),
         None => response,
     })
 }
@@ -175,10 +174,13 @@ async fn audit_denial(app: &App, event: AuditEvent, code: &str) {
     }
 }
 
-async fn session_ended(app: App, token: String) {
+/// Resolves when the session ends or its user's roles change. A stream is authorized and filtered once, when it opens.
+async fn access_changed(app: App, opened: sessions::ActiveSession) {
     loop {
         tokio::time::sleep(SESSION_CHECK_INTERVAL).await;
-        if let Ok(None) = sessions::lookup(app.audit_log.store(), &token, Timestamp::now()).await {
+        if let Ok(current) = sessions::lookup(app.audit_log.store(), &opened.token, Timestamp::now()).await
+            && current.is_none_or(|current| current.user.value.roles != opened.user.value.roles)
+        {
             return;
         }
     }

@@ -15,7 +15,7 @@ use crate::caller::Caller;
 use crate::error::{ApiError, ApiResult, store_unreachable};
 use crate::state::App;
 use crate::stream::{Closed, encode, respond};
-use crate::visibility::{Visibility, owned_name};
+use crate::visibility::Visibility;
 use crate::{authz, status};
 
 /// Store timeout of the readiness probe.
@@ -66,25 +66,8 @@ async fn visibility(app: &App, caller: &Caller) -> Visibility {
     authz::visibility(app, caller, OperationSpec::PLURAL).await.unwrap_or(Visibility::Scopes(Vec::new()))
 }
 
-/// The status without other tenants' resources and, for a tenant's user, without the platform's processes and units.
 fn status_for(app: &App, visibility: &Visibility) -> Status {
-    let is_visible = |key: &str| owned_name(&app.kinds, key).is_none_or(|name| visibility.includes(name));
-    let mut status = status::status(app);
-    if matches!(visibility, Visibility::Scopes(scopes) if !scopes.is_empty()) {
-        status.units.clear();
-        status.hosts.clear();
-        status.agents.clear();
-        status.gateways.clear();
-        status.store = None;
-    }
-    status.unreadable.retain(|key, _| is_visible(key));
-    status.operations.retain(|operation| {
-        let target = &operation.spec.target;
-        // User changes name the users and scopes of all tenants.
-        (*visibility == Visibility::All || target.kind != "users")
-            && is_visible(&format!("{}/{}", target.kind, target.name))
-    });
-    status
+    visibility.filter_status(&app.kinds, status::status(app))
 }
 
 /// Streams `status` events: one immediately, then about one per second.

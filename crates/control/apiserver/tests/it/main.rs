@@ -34,5 +34,6 @@ mod sessions;
 mod sse;
 mod telemetry;
 mod tenants;
+mod visibility;
 mod watches;
 mod workflows;
