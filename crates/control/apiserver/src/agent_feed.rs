@@ -15,7 +15,7 @@ use dujiang_api::platform::{ApplicationSpec, DataCenterSpec};
 use dujiang_api::publication::ApiSpec;
 use dujiang_api::resource::Deleted;
 use dujiang_api::settings::{ConfigSpec, SecretSpec};
-use dujiang_api::unit::UnitSpec;
+use dujiang_api::unit::{Phase, UnitSpec};
 use dujiang_api::{Document, Kind as _, Revision};
 use dujiang_service::lock;
 use dujiang_store::{Entry, Event, Store};
@@ -63,7 +63,7 @@ struct FeedState {
 struct Record {
     kind: String,
     json: String,
-    /// For a unit, its spec and the hosts of its replicas.
+    /// For a unit, what all hosts must know of it, and the hosts of its replicas.
     unit: Option<(Value, Vec<String>)>,
 }
 
@@ -81,10 +81,12 @@ impl Record {
         let placements = document.status["placement"].as_object().into_iter().flat_map(|map| map.values());
         let hosts =
             placements.filter_map(|placement| placement["host"].as_str().map(str::to_owned)).collect();
+        // Instances on any host wait for the initialization.
+        let is_initializing = document.status["phase"] == json!(Phase::Initializing);
         Some(Self {
             kind: document.kind.to_string(),
             json: serde_json::to_string(&document).ok()?,
-            unit: (document.kind == UnitSpec::KIND).then_some((document.spec, hosts)),
+            unit: (document.kind == UnitSpec::KIND).then(|| (json!([document.spec, is_initializing]), hosts)),
         })
     }
 }
@@ -105,7 +107,7 @@ impl FeedState {
         };
         let Some(new) = Record::of(entry) else { return };
         let audience = match (self.records.get(&entry.key).and_then(|old| old.unit.as_ref()), &new.unit) {
-            (Some((old_spec, old_hosts)), Some((spec, hosts))) if old_spec == spec => Some(
+            (Some((old_shared, old_hosts)), Some((shared, hosts))) if old_shared == shared => Some(
                 hosts.iter().chain(old_hosts.iter().filter(|host| !hosts.contains(host))).cloned().collect(),
             ),
             _ => None,

@@ -13,7 +13,7 @@ use dujiang_api::report::InstanceReport;
 use dujiang_api::{Condition, ConditionStatus, DcId, HostId};
 use jiff::{SignedDuration, Timestamp};
 
-/// Instances that are not ready after this long are reported as failed. The rollout continues if they become ready.
+/// Instances that are not ready this long after their start are reported as failed. The rollout continues if they become ready.
 const READINESS_TIMEOUT: SignedDuration = SignedDuration::from_secs(60);
 
 /// What a host last reported about one application.
@@ -161,6 +161,13 @@ impl Rollout<'_> {
         let waiting = instances.filter(|(.., report)| report.is_none_or(|it| !it.ready));
         let (host, number, report) =
             waiting.min_by_key(|(.., report)| report.is_none_or(|it| it.failure.is_none()))?;
+        if let Some(report) = report.filter(|report| report.waiting && report.failure.is_none()) {
+            return Some((
+                ConditionStatus::Unknown,
+                format!("revision {} is {} in {dc}", set.revision, report.note),
+            ));
+        }
+
         let (starting, failed) = (
             format!("revision {} is starting in {dc}", set.revision),
             format!("revision {} fails in {dc}:", set.revision),
@@ -189,6 +196,7 @@ mod tests {
     use dujiang_api::Kind as _;
     use dujiang_api::canary::{Canary, CanaryTraffic};
     use dujiang_api::platform::ApplicationSpec;
+    use dujiang_api::report::Dependency;
     use serde_json::json;
 
     use super::*;
@@ -199,6 +207,7 @@ mod tests {
         down: Option<&'static str>,
         has_current_routes: bool,
         had_canary: bool,
+        waits_for: Option<Dependency>,
         now: Timestamp,
     }
 
@@ -208,7 +217,14 @@ mod tests {
             let (spec, now): (ApplicationSpec, _) =
                 (serde_json::from_value(spec).unwrap(), Timestamp::UNIX_EPOCH);
             let application = Application::new("shop", spec.clone(), spec.initial_status(now));
-            Self { application, down: None, has_current_routes: true, had_canary: false, now }
+            Self {
+                application,
+                down: None,
+                has_current_routes: true,
+                had_canary: false,
+                waits_for: None,
+                now,
+            }
         }
 
         fn deploy(&mut self, command: &str) {
@@ -247,7 +263,12 @@ mod tests {
                     note: "probe failed".to_owned(),
                     revision: set.revision,
                     log_tail: None,
+                    waiting: false,
                     failure: (self.command(set) == "crash").then(|| format!("exited at {}", self.now)),
+                };
+                let report = match self.waits_for {
+                    Some(dependency) => InstanceReport::waiting_for(dependency, report.address, set.revision),
+                    None => report,
                 };
                 set.numbers(2).map(move |number| (number, report.clone()))
             });
@@ -304,6 +325,17 @@ mod tests {
         platform.deploy("v2");
         assert_eq!(platform.run().0, ["v2", "v2"]);
         assert!(is_complete(&platform.application) && platform.application.status.revisions.len() == 1);
+    }
+
+    #[test]
+    fn waiting_for_a_binding_is_shown_and_is_no_failure() {
+        let mut platform = Platform { waits_for: Some(Dependency::Database), ..Platform::new() };
+        let (_, condition) = platform.run();
+        assert_eq!(condition.status, ConditionStatus::Unknown);
+        assert_eq!(condition.reason, "revision 1 is waiting for its database in a");
+
+        platform.waits_for = None;
+        assert_eq!(platform.run().1.status, ConditionStatus::True);
     }
 
     #[test]

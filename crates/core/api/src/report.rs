@@ -153,12 +153,56 @@ pub struct InstanceReport {
     /// The application's revision that it runs; 0 for other processes.
     #[serde(default)]
     pub revision: u64,
+    /// Whether it has not been started because something that it needs is not ready. `note` says what.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub waiting: bool,
     /// Why it last exited or could not start. Cleared when it is ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
     /// The last log lines of an application's instance that is not ready.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub log_tail: Option<String>,
+}
+
+impl InstanceReport {
+    /// The report of an instance that is not started until `dependency` is ready.
+    pub fn waiting_for(dependency: Dependency, address: SocketAddr, revision: u64) -> Self {
+        let name = match dependency {
+            Dependency::Credentials => "its credentials",
+            Dependency::Gateway => "the gateway",
+            Dependency::Database => "its database",
+            Dependency::Cache => "its cache",
+            Dependency::Release => "its release",
+        };
+
+        Self {
+            address,
+            ready: false,
+            pid: None,
+            starts: 0,
+            note: format!("waiting for {name}"),
+            revision,
+            waiting: true,
+            failure: None,
+            // Any log under its name is that of an earlier instance.
+            log_tail: Some(String::new()),
+        }
+    }
+}
+
+/// Something that must be ready before an instance starts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Dependency {
+    /// Its certificate, key and database password.
+    Credentials,
+    /// The host's gateway, through which a sidecar finds databases and services.
+    Gateway,
+    /// An initialized unit.
+    Database,
+    /// The host's cache server.
+    Cache,
+    /// The downloaded files of its release.
+    Release,
 }
 
 /// One gateway's view of the routing table.

@@ -20,7 +20,7 @@ use tokio::sync::watch;
 pub(crate) struct ResourceCache {
     /// True after the first snapshot. Until then the content comes from the cache file and may be stale or incomplete.
     pub(crate) synced: bool,
-    /// All units. The status is current only for those with a replica on this host.
+    /// All units. The status is current only for those with a replica on this host, except whether it is initializing.
     pub(crate) units: BTreeMap<UnitId, Arc<Unit>>,
     pub(crate) data_centers: BTreeMap<DcId, Arc<DataCenter>>,
     pub(crate) applications: BTreeMap<AppId, Arc<Application>>,

@@ -16,7 +16,7 @@ use tokio::sync::watch;
 use crate::cache::ResourceCache;
 use crate::jwks::JwksCache;
 use crate::options::Options;
-use crate::runtime::{Caches, HostView, Pods, Processes, Releases, Runtime as _};
+use crate::runtime::{Caches, HostView, LocalServices, Pods, Processes, Releases, Runtime as _};
 use crate::supervised::{DesiredProcess, ProcessSet};
 use crate::units_file;
 
@@ -88,9 +88,14 @@ impl Instances {
             .collect();
         let units = self.update_units(host, dc, resources, &keys, keyring);
         let view = HostView { options: &self.options, host, dc, resources, keyring, units: &units };
-        let (pods, processes) =
-            view.workloads().into_iter().partition(|workload| workload.template.image.is_some());
         self.caches.apply(&view).await;
+
+        let services = LocalServices {
+            is_gateway_ready: self.system.report().get(GATEWAY).is_some_and(|gateway| gateway.ready),
+            caches: self.caches.report(),
+        };
+        let (pods, processes) =
+            view.workloads(&services).into_iter().partition(|workload| workload.template.image.is_some());
         self.pods.apply(&view, pods).await;
         self.processes.apply(&view, processes).await;
     }

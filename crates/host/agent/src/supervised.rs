@@ -16,7 +16,7 @@ const GRACE: Duration = Duration::from_secs(10);
 pub(crate) struct DesiredProcess {
     pub(crate) spec: Spec,
     pub(crate) address: SocketAddr,
-    /// False while its credentials are pending. A running process is left alone.
+    /// False while something that it needs is not ready. A running process is left alone.
     pub(crate) can_start: bool,
     /// The application's revision; 0 for other processes.
     pub(crate) revision: u64,
@@ -63,6 +63,7 @@ impl ProcessSet {
                 starts: status.starts,
                 note: status.note,
                 revision: process.revision,
+                waiting: false,
                 failure: status.failure,
                 log_tail: None,
             }

@@ -7,6 +7,7 @@ use dujiang_api::canary::ENV_SUPERVISED;
 use dujiang_api::instances::{ENV_TEMPLATE, InstanceSet, InstanceTemplate};
 use dujiang_api::platform::{Application, KubernetesSpec, Network};
 use dujiang_api::protocol::Secret;
+use dujiang_api::report::Dependency;
 use dujiang_api::{AppId, HostId, PlatformId};
 use serde_json::{Value, json};
 
@@ -45,7 +46,9 @@ pub struct Workload {
     pub set: InstanceSet,
     /// What its instances run.
     pub template: InstanceTemplate,
-    /// Files for the sidecar or the SDK, by name. Empty until the host has them; running instances are then left alone.
+    /// What keeps new instances from starting. Running ones are left alone meanwhile.
+    pub waits_for: Option<Dependency>,
+    /// Files for the sidecar or the SDK, by name. Empty until the host has them.
     pub credentials: BTreeMap<&'static str, Secret>,
     /// Files for the program, by name.
     pub settings: BTreeMap<&'static str, Secret>,
@@ -92,7 +95,7 @@ impl DesiredState {
 
     /// All objects, each after those that it needs.
     pub(crate) fn objects(&self) -> Vec<Value> {
-        let workloads = || self.workloads.iter().filter(|workload| !workload.credentials.is_empty());
+        let workloads = || self.workloads.iter().filter(|workload| workload.waits_for.is_none());
         let namespaces: BTreeSet<String> =
             workloads().map(|workload| namespace_of(&workload.application)).collect();
         let shared = namespaces.iter().flat_map(|namespace| self.namespace_objects(namespace));

@@ -36,6 +36,7 @@ pub(crate) fn report(pod: &Value, revision: u64) -> InstanceReport {
             unschedulable.unwrap_or(text(pod, "/status/phase"))
         ),
         revision,
+        waiting: false,
         failure: containers(pod).find_map(failure),
         // A container can exit before its log is copied.
         log_tail: containers(pod).find_map(last_exit).map(|exit| {

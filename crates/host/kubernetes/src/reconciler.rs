@@ -172,7 +172,9 @@ impl Reconciler {
         let mut reports = Vec::new();
         for (name, pod, workload) in instances {
             let mut report = pods::report(pod, workload.set.revision);
-            if pod.is_null() {
+            if let Some(dependency) = workload.waits_for.filter(|_| pod.is_null()) {
+                report = InstanceReport::waiting_for(dependency, report.address, report.revision);
+            } else if pod.is_null() {
                 let error = self.errors.get(&state.name_of(workload)).or(self.errors.values().next());
                 report.note = error.map_or(
                     "its Deployment has no Pod for it; see `kubectl get events`".to_owned(),

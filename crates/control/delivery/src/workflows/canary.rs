@@ -132,7 +132,12 @@ pub(super) async fn start(
             it.spec.application == records.stage.application && it.status.phase == Phase::Initializing
         });
     let is_ready = canary.map_or_else(|| is_updated(application), |canary| canary.is_ready);
-    Ok(if is_ready && !is_initializing { Progress::Done } else { wait(operation, "").await })
+    if is_ready && !is_initializing {
+        return Ok(Progress::Done);
+    }
+
+    let pending = condition(application).filter(|condition| condition.status == ConditionStatus::Unknown);
+    Ok(wait(operation, pending.map_or("", |condition| &condition.reason)).await)
 }
 
 /// Requests the stage's `verify` paths from the new instances, through a gateway.

@@ -17,6 +17,7 @@ use dujiang_service::process::{Priority, Spec};
 use nix::unistd::geteuid;
 
 use super::HostView;
+use super::dependencies::cache_process;
 use super::processes::{UID_BASE, create_group_dir, remove_others, update_file};
 use crate::supervised::{DesiredProcess, ProcessSet};
 
@@ -90,7 +91,7 @@ fn prepare(
     let server = SERVERS.into_iter().find(|path| Path::new(path).exists()).unwrap_or(SERVERS[1]);
     args.extend(["--", server, "server.conf"].map(str::to_owned));
     let mut process = view.options.process(
-        &format!("{name}-cache"),
+        &cache_process(name),
         "/usr/bin/setpriv".into(),
         args,
         String::new(),

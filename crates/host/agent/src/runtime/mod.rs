@@ -1,6 +1,7 @@
 //! The runtimes of application instances, and what they are given.
 
 mod caches;
+mod dependencies;
 mod kubernetes;
 mod processes;
 mod releases;
@@ -12,6 +13,7 @@ use dujiang_api::report::InstanceReport;
 use dujiang_kubernetes::Workload;
 
 pub(crate) use self::caches::Caches;
+pub(crate) use self::dependencies::LocalServices;
 pub(crate) use self::kubernetes::Pods;
 pub(crate) use self::processes::Processes;
 pub(crate) use self::releases::Releases;

@@ -11,7 +11,7 @@ use std::{fs, io};
 use dujiang_api::bindings::BINDINGS_FILE;
 use dujiang_api::canary::ENV_SUPERVISED;
 use dujiang_api::instances::{ENV_TEMPLATE, InstanceTemplate};
-use dujiang_api::report::InstanceReport;
+use dujiang_api::report::{Dependency, InstanceReport};
 use dujiang_kubernetes::{KEYRING_FILE, Workload};
 use dujiang_service::files;
 use dujiang_service::process::Priority;
@@ -28,7 +28,7 @@ pub(super) const UID_BASE: u32 = 500_000;
 pub(crate) struct Processes {
     instances: ProcessSet,
     releases: Releases,
-    /// The instances that wait for their release.
+    /// The instances whose dependencies are not ready. Some may have started earlier.
     waiting: BTreeMap<String, InstanceReport>,
 }
 
@@ -45,21 +45,26 @@ impl Runtime for Processes {
         self.waiting.clear();
         for workload in &workloads {
             let dir = root.join(workload.name.as_str());
-            let can_start = !workload.credentials.is_empty()
+            let has_files = !workload.credentials.is_empty()
                 && write_files(&dir, workload)
                     .inspect_err(|error| tracing::error!(path = %dir.display(), %error, "cannot write an application's files"))
                     .is_ok();
+            let can_start = has_files && workload.waits_for.is_none();
             let release = workload.template.release.as_ref().map(|release| (release, release.dir(&dir)));
             let pending =
                 release.as_ref().and_then(|(release, dir)| self.releases.ensure(release, dir).err());
             releases.extend(release.map(|(_, dir)| dir));
             for number in workload.set.numbers(workload.application.spec.instances) {
                 let process = DesiredProcess { can_start, ..instance(view, workload, &dir, number) };
-                match pending.clone() {
-                    Some(failure) => drop(
-                        self.waiting.insert(process.spec.name.clone(), waiting_report(&process, failure)),
-                    ),
-                    None => desired.push(process),
+                if let Some(dependency) = pending.as_ref().map(|_| Dependency::Release).or(workload.waits_for)
+                {
+                    let mut report =
+                        InstanceReport::waiting_for(dependency, process.address, process.revision);
+                    report.failure = pending.clone().flatten();
+                    self.waiting.insert(process.spec.name.clone(), report);
+                }
+                if pending.is_none() {
+                    desired.push(process);
                 }
             }
         }
@@ -72,25 +77,11 @@ impl Runtime for Processes {
     }
 
     fn report(&self) -> BTreeMap<String, InstanceReport> {
-        self.instances.report().into_iter().chain(self.waiting.clone()).collect()
+        self.waiting.clone().into_iter().chain(self.instances.report()).collect()
     }
 
     async fn stop(&mut self) {
         self.instances.apply(Vec::new()).await;
-    }
-}
-
-fn waiting_report(process: &DesiredProcess, failure: Option<String>) -> InstanceReport {
-    let (address, revision, note) = (process.address, process.revision, "downloading its release".to_owned());
-    InstanceReport {
-        address,
-        ready: false,
-        pid: None,
-        starts: 0,
-        note,
-        revision,
-        failure,
-        log_tail: Some(String::new()),
     }
 }
 

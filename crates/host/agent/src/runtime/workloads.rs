@@ -3,18 +3,20 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use dujiang_api::AppId;
 use dujiang_api::bindings::{BINDINGS_FILE, Bindings, CONFIG_FILE, SECRETS_FILE};
 use dujiang_api::host::HostSpec;
 use dujiang_api::instances::DataCenterInstances;
 use dujiang_api::platform::{Application, DataCenterSpec};
 use dujiang_api::protocol::Secret;
+use dujiang_api::report::Dependency;
 use dujiang_api::units_file::UnitsFile;
+use dujiang_api::{AppId, UnitId};
 use dujiang_kubernetes::{IDENTITY_FILE, KEYRING_FILE, UNITS_FILE, Workload};
 use dujiang_pki::{ApplicationKey, Keyring};
 use serde::Serialize;
 use serde_json::json;
 
+use super::dependencies::{LocalServices, pending_binding};
 use crate::cache::ResourceCache;
 use crate::options::Options;
 
@@ -44,12 +46,24 @@ impl HostView<'_> {
         Some((self.keyring?.application_key(name)?, Secret(identity)))
     }
 
-    pub(crate) fn workloads(&self) -> Vec<Workload> {
+    fn has_password(&self, application: &AppId, unit: &UnitId) -> bool {
+        let keys = self.keyring.map(|keyring| keyring.export_application(application, std::iter::once(unit)));
+        keys.is_some_and(|keys| keys.passwords.contains_key(unit))
+    }
+
+    pub(crate) fn workloads(&self, services: &LocalServices) -> Vec<Workload> {
         let mut workloads = Vec::new();
         for (name, application) in self.applications() {
             let keys = self.keys(name);
             let credentials =
                 keys.clone().and_then(|keys| self.credentials(name, application, keys)).unwrap_or_default();
+            let waits_for = if credentials.is_empty() {
+                Some(Dependency::Credentials)
+            } else {
+                pending_binding(name, &application.spec, self.resources, services, |unit| {
+                    self.has_password(name, unit)
+                })
+            };
             let config =
                 self.resources.configs.get(name).map(|it| it.spec.values.clone()).unwrap_or_default();
             let secrets = self
@@ -68,6 +82,7 @@ impl HostView<'_> {
                     name: name.clone(),
                     application: application.clone(),
                     set,
+                    waits_for,
                     template: application
                         .status
                         .template(set.revision)
