@@ -78,6 +78,8 @@ CREATE TABLE business_day (
     day date NOT NULL,
     -- End-of-day progress of the previous day; null once it is closed.
     closing jsonb,
+    -- The previous day does not close before this time.
+    held_until timestamptz,
     -- Entries up to this number are in gl_aggregates, unless their day is closed.
     aggregated_through bigint NOT NULL DEFAULT 0
 );

@@ -1,4 +1,4 @@
-//! Makes end-of-day processing overlap a fault: cuts off each unit's business day, and blocks its closing until the injection.
+//! Makes end-of-day processing overlap a fault: cuts off each unit's business day, and holds its closing until the injection.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -10,6 +10,7 @@ use dujiang_drill::environment::Environment;
 use dujiang_drill::journal::Outcome;
 use dujiang_drill::protocol::{Findings, count};
 use jiff::civil::Date;
+use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep};
 use uuid::Uuid;
 
@@ -20,8 +21,8 @@ use crate::verify::source::{Primary, UnitSource, primaries};
 const REPLICATION_TIMEOUT: Duration = Duration::from_secs(30);
 const CLOSING_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// Blocks only the last step of end-of-day processing. Unlike a table lock, it needs no write privilege.
-const BLOCK_CLOSING: &str = "BEGIN; SELECT pg_advisory_xact_lock(1684826988, 7)";
+/// The longest time between a cut-off and its fault.
+const HOLD_S: u8 = 10;
 const IS_REPLICATED: &str =
     "SELECT coalesce(bool_and(flush_lsn >= $1::text::pg_lsn), false) FROM pg_stat_replication";
 /// NULL until the day is closed. A day's interest is booked on the following day.
@@ -49,7 +50,10 @@ pub enum Day {
 pub struct CutOff {
     sources: Vec<UnitSource>,
     days: BTreeMap<UnitId, Day>,
-    locks: Vec<Primary>,
+    primaries: Vec<Primary>,
+    /// An account of each unit whose closing is held, with the client that lifts the hold.
+    holds: Vec<(Client, String)>,
+    releases: JoinSet<()>,
 }
 
 impl CutOff {
@@ -57,22 +61,24 @@ impl CutOff {
     pub async fn take(environment: &Environment) -> Result<Self, Failure> {
         let client = Client::new(environment, None, RetryPolicy::default())?;
         let sources = UnitSource::all(environment);
-        let (locks, _) = primaries(&sources).await?;
+        let (primaries, _) = primaries(&sources).await?;
         let mut days = BTreeMap::new();
-        for primary in &locks {
+        let mut holds = Vec::new();
+        for primary in &primaries {
             if !primary.is_initialized().await? {
                 continue;
             }
-            primary
-                .client
-                .batch_execute(BLOCK_CLOSING)
-                .await
-                .map_err(|e| primary.failed("the closed days", &e))?;
             let day = primary.value("the open day", "SELECT day FROM business_day", &[]).await?;
             // Any account number in the unit's slots routes to the unit.
             let account = AccountNumber::new(primary.slots[0].first, 0)
                 .map(|number| number.to_string())
                 .unwrap_or_default();
+
+            // Whatever refuses the hold also refuses the cut-off, which is reported.
+            let hold = Request::ClosingHold { account: account.clone(), seconds: HOLD_S };
+            client.perform(&Uuid::new_v4().to_string(), 0, &hold).await?;
+            holds.push((client.clone(), account.clone()));
+
             let state = match client
                 .perform(&Uuid::new_v4().to_string(), 0, &Request::CutOff { account, day })
                 .await?
@@ -93,13 +99,13 @@ impl CutOff {
             };
             days.insert(primary.unit.clone(), state);
         }
-        Ok(Self { sources, days, locks })
+        Ok(Self { sources, days, primaries, holds, releases: JoinSet::new() })
     }
 
     /// Waits until every standby has the cut-offs, so that they survive a forced promotion.
     pub(crate) async fn wait_replicated(&self) -> Result<(), Failure> {
         let deadline = Instant::now() + REPLICATION_TIMEOUT;
-        for primary in &self.locks {
+        for primary in &self.primaries {
             let lsn: String =
                 primary.value("the WAL position", "SELECT pg_current_wal_flush_lsn()::text", &[]).await?;
             while !primary.value::<bool>("the replication state", IS_REPLICATED, &[&lsn]).await? {
@@ -115,9 +121,16 @@ impl CutOff {
         Ok(())
     }
 
-    /// Allows the days to close.
+    /// Allows the days to close, without waiting for units that the fault has hit.
     pub fn release(&mut self) {
-        self.locks.clear();
+        self.primaries.clear();
+        for (client, account) in self.holds.drain(..) {
+            self.releases.spawn(async move {
+                // A hold that cannot be lifted expires.
+                let lift = Request::ClosingHold { account, seconds: 0 };
+                drop(client.perform(&Uuid::new_v4().to_string(), 0, &lift).await);
+            });
+        }
     }
 
     /// Waits up to a minute for the days to close, and returns their states.

@@ -115,6 +115,13 @@ pub enum Request {
         /// Account number.
         account: String,
     },
+    /// Delays the closing of a unit's business day.
+    ClosingHold {
+        /// Any account number of the unit.
+        account: String,
+        /// For how long; 0 lifts the hold.
+        seconds: u8,
+    },
     /// Cuts off a unit's business day.
     CutOff {
         /// Any account number of the unit.
@@ -159,6 +166,7 @@ impl HttpRequest for Request {
             Self::Capture { account, hold, .. } => format!("/v1/accounts/{account}/holds/{hold}/capture"),
             Self::Release { account, hold } => format!("/v1/accounts/{account}/holds/{hold}/release"),
             Self::Balance { account } => format!("/v1/accounts/{account}"),
+            Self::ClosingHold { account, .. } => format!("/v1/accounts/{account}/business-day/closing-hold"),
             Self::CutOff { account, .. } => format!("/v1/accounts/{account}/business-day/cut-off"),
         }
     }
@@ -179,6 +187,7 @@ impl HttpRequest for Request {
                 json!({ "bank": counterparty::CODE, "account": to, "name": "Er Lang", "amount": amount }),
             ),
             Self::Hold { amount, seconds, .. } => Some(json!({ "amount": amount, "seconds": seconds })),
+            Self::ClosingHold { seconds, .. } => Some(json!({ "seconds": seconds })),
             Self::CutOff { day, .. } => Some(json!({ "day": day })),
             Self::Reversal { .. } | Self::Release { .. } | Self::Balance { .. } => None,
         }
@@ -214,6 +223,7 @@ impl HttpRequest for Request {
             | Self::Capture { account, .. }
             | Self::Release { account, .. }
             | Self::CutOff { account, .. }
+            | Self::ClosingHold { account, .. }
             | Self::Balance { account } => account.parse::<AccountNumber>().ok().map(AccountNumber::slot),
         }
     }

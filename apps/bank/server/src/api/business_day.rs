@@ -12,6 +12,7 @@ use utoipa::ToSchema;
 use super::access::Access;
 use crate::common::business_day::{self, step_name};
 use crate::common::input;
+use crate::operations::closing_hold::ClosingHold;
 use crate::operations::cut_off::CutOffTaken;
 use crate::tasks::task::Task;
 
@@ -114,4 +115,19 @@ pub(super) async fn take_cut_off(
 ) -> Result<Reply, Rejection> {
     input::routed_account(&access, &account)?;
     Ok(access.execute(&write.key, Task::CutOff { day: write.body.day }).await?)
+}
+
+/// Delays the closing of the business day for up to a minute. Payments continue. Reserved for the centre.
+#[utoipa::path(
+    post, path = "/v1/accounts/{account}/business-day/closing-hold", tag = "business day", request_body = ClosingHold,
+    params(("account" = String, Path, description = "Any account number of the unit")),
+    responses((status = 201, description = "Applied", body = ClosingHold)),
+)]
+pub(super) async fn hold_closing(
+    access: Access,
+    Path(account): Path<String>,
+    write: Write<ClosingHold>,
+) -> Result<Reply, Rejection> {
+    input::routed_account(&access, &account)?;
+    Ok(access.execute(&write.key, Task::ClosingHold { seconds: write.body.seconds }).await?)
 }

@@ -65,6 +65,7 @@ pub(crate) fn router() -> OpenApiRouter<Arc<ApiState>> {
         .routes(routes!(orders::reject))
         .routes(routes!(business_day::get_business_day))
         .routes(routes!(business_day::take_cut_off))
+        .routes(routes!(business_day::hold_closing))
         .routes(routes!(trial_balance::get_trial_balance))
         .routes(routes!(vouchers::book_voucher))
         .routes(routes!(vouchers::get_voucher))

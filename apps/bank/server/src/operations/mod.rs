@@ -2,6 +2,7 @@
 
 pub(crate) mod accounts;
 pub(crate) mod catalog;
+pub(crate) mod closing_hold;
 pub(crate) mod customers;
 pub(crate) mod cut_off;
 pub(crate) mod exchange;

@@ -148,7 +148,10 @@ impl Scope {
                 | "members/{member}/vouchers/{posting}",
             ) => Self::Ledger,
             ("GET", "accounts/{account}/events") => Self::Events,
-            ("POST", "accounts/{account}/business-day/cut-off") => Self::BusinessDay,
+            (
+                "POST",
+                "accounts/{account}/business-day/cut-off" | "accounts/{account}/business-day/closing-hold",
+            ) => Self::BusinessDay,
             ("PUT", "members/{member}")
             | (
                 "POST",

@@ -226,7 +226,7 @@ impl Task {
             | Self::Table { .. }
             | Self::ExchangeRate { .. } => Ok(Authority::Duty(Duty::Catalog)),
             Self::Member { .. } | Self::Officer(_) | Self::Limits { .. } => Ok(Authority::Duty(Duty::Staff)),
-            Self::CutOff { .. } => Ok(Authority::Duty(Duty::BusinessDay)),
+            Self::CutOff { .. } | Self::ClosingHold { .. } => Ok(Authority::Duty(Duty::BusinessDay)),
         }
     }
 }

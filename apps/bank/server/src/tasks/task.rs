@@ -23,6 +23,7 @@ use crate::operations::accounts::states::{ChangeAccountState, LiftBlock, PlaceBl
 use crate::operations::catalog::{
     AddLaunch, AddVersion, AnnounceRate, AnnounceTable, LaunchRequest, RateRequest, TableRequest,
 };
+use crate::operations::closing_hold::ClosingHold;
 use crate::operations::customers::kyc::{
     AddIdentityDocument, AddRelation, ChangeCustomerState, DocumentRequest, EndRelation, RelationRequest,
 };
@@ -156,6 +157,8 @@ pub(crate) enum Task {
     ExchangeRate { name: String, rate: ExchangeRateRequest },
     /// The open business day ends.
     CutOff { day: Date },
+    /// The closing of the business day is delayed.
+    ClosingHold { seconds: u8 },
 }
 
 impl Task {
@@ -211,6 +214,7 @@ impl Task {
             Self::Table { name, .. } => ("table", name.clone()),
             Self::Officer(change) => ("officer", format!("{}/{}", change.member, change.officer)),
             Self::CutOff { day } => ("day", day.to_string()),
+            Self::ClosingHold { .. } => ("day", "closing".to_owned()),
             Self::Member { member, .. }
             | Self::Limits { member, .. }
             | Self::Voucher { member, .. }
@@ -258,6 +262,7 @@ impl Task {
             Self::Exchange { .. } => "exchange",
             Self::ExchangeRate { .. } => "exchange_rate",
             Self::CutOff { .. } => "cut_off",
+            Self::ClosingHold { .. } => "closing_hold",
         }
     }
 
@@ -409,6 +414,7 @@ impl Task {
                 AnnounceExchangeRate { name, request: rate, peers: peers() }.run(tx).await
             }
             Self::CutOff { day } => TakeCutOff { day: *day }.run(tx).await,
+            Self::ClosingHold { seconds } => ClosingHold { seconds: *seconds }.run(tx).await,
         }
     }
 }

@@ -189,8 +189,11 @@ async fn aggregates_count_each_entry_once() {
     verified_trial(&world, &admin).await;
 
     // The next day begins while this one is being closed.
-    let holding = world.units[0].postgres.admin().await;
-    holding.batch_execute("BEGIN; SELECT pg_advisory_xact_lock(1684826988, 7)").await.unwrap();
+    let hold_path = format!("/v1/accounts/{}/business-day/closing-hold", accounts[0]);
+    let hold =
+        async |seconds: u8| world.post(&hold_path, &fresh_key(), json!({"seconds": seconds})).await.status;
+    assert_eq!(hold(61).await, 400);
+    assert_eq!(hold(60).await, 201);
     cut_off(&world, day).await;
     wait_for("all steps are done", || async {
         let result = r#"SELECT FROM business_day WHERE closing @> '{"step": null}'"#;
@@ -202,7 +205,7 @@ async fn aggregates_count_each_entry_once() {
     let days = "SELECT count(DISTINCT day) FROM gl_aggregates";
     assert_eq!(admin.query_one(days, &[]).await.unwrap().get::<_, i64>(0), 2);
     verified_trial(&world, &admin).await;
-    holding.batch_execute("COMMIT").await.unwrap();
+    assert_eq!(hold(0).await, 201);
     await_closed(&world, day).await;
     assert_eq!(
         admin.query_one(days, &[]).await.unwrap().get::<_, i64>(0),

@@ -16,10 +16,9 @@ use crate::ledger::turnover::{
 };
 use crate::operations::year_end::{self, TurnoverBefore, is_year_end};
 
-/// Drills hold the advisory lock to delay the closing until their fault.
 const CLOSE: &str = "
     INSERT INTO closed_days (day, last_entry)
-    SELECT (SELECT $1::date FROM pg_advisory_xact_lock_shared(1684826988, 7)),
+    SELECT $1::date,
         greatest((SELECT max(entry) FROM entries WHERE booking_day = $1::date), max(last_entry), 0)
     FROM closed_days";
 const INSERT_TURNOVERS: &str = "

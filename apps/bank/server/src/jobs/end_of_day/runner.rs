@@ -22,6 +22,7 @@ use crate::catalog::products::ReadCatalog;
 use crate::common::business_day;
 use crate::common::clock::now_in_china;
 use crate::common::errors::internal_error;
+use crate::operations::closing_hold::IsClosingHeld;
 use crate::operations::cut_off::{CutOff, is_due};
 
 /// Polling interval when idle.
@@ -92,6 +93,7 @@ async fn step(unit: &UnitContext, cut_off: Option<Time>, metrics: &Metrics) -> R
             let each = ranges.map(|range| process_range(unit, range, &catalog, metrics));
             join_all(each).await.into_iter().collect::<Result<(), Failure>>()?;
         }
+        Phase::TrialBalance if unit.read(&IsClosingHeld).await? => return Ok(false),
         Phase::TrialBalance => {
             let closed = day_close::close(unit, &day).await?;
             tracing::info!(unit = %unit.unit().name(), day = %closed, "business day closed");

@@ -1,0 +1,46 @@
+//! A short hold on the last step of end-of-day processing, with which a drill makes it overlap a fault.
+
+use dujiang_sdk::{Code, Failure, StoredResponse, Transaction, TransactionBody};
+use http::StatusCode;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// A hold expires, so that a drill that has died cannot keep a day open.
+const SECONDS_MAX: u8 = 60;
+const HOLD: &str =
+    "UPDATE business_day SET held_until = now() + nullif($1::integer, 0) * interval '1 second'";
+const IS_HELD: &str = "SELECT FROM business_day WHERE held_until > now()";
+
+/// Keeps a day that is or will be cut off from closing. It replaces any earlier hold.
+#[derive(Debug, Serialize, Deserialize, ToSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ClosingHold {
+    /// Its duration from now; 0 lifts it.
+    #[schema(maximum = 60)]
+    pub(crate) seconds: u8,
+}
+
+impl TransactionBody for ClosingHold {
+    type Output = StoredResponse;
+    async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
+        if self.seconds > SECONDS_MAX {
+            return Err(Failure::rejected(
+                Code::RequestInvalid,
+                format!("seconds must be at most {SECONDS_MAX}"),
+            ));
+        }
+
+        tx.query(HOLD, &[&i32::from(self.seconds)]).await?;
+        StoredResponse::json(StatusCode::CREATED, self)
+    }
+}
+
+/// Reads whether a hold is in effect.
+pub(crate) struct IsClosingHeld;
+
+impl TransactionBody for IsClosingHeld {
+    type Output = bool;
+    async fn run(&self, tx: &Transaction) -> Result<bool, Failure> {
+        Ok(tx.query_opt(IS_HELD, &[]).await?.is_some())
+    }
+}
