@@ -25,18 +25,19 @@ const READ_UNPRIVILEGED: &str = "
 const SCHEMA_DIGEST: &str = "(SELECT encode(sha256(textsend(concat(nspowner, nspacl,
     ARRAY(SELECT (proname, proargtypes, prosrc, provolatile, prosecdef, proconfig, proowner, proacl)::text
         FROM pg_proc WHERE pronamespace = n.oid
-        AND proname IN ('enter', 'before_commit', 'after_commit', 'is_replicated', 'read_unprivileged') ORDER BY oid),
+        AND proname IN ('enter', 'before_commit', 'after_commit', 'is_replicated', 'read_unprivileged',
+            'reject_reader_ddl', 'revoke_public_writes') ORDER BY oid),
     ARRAY(SELECT (relname, relkind, relpersistence, relowner, relacl, relhasrules, relhastriggers, relrowsecurity,
             relchecks, attname, atttypid, attacl)::text
         FROM pg_class AS c JOIN pg_attribute ON attrelid = c.oid AND attnum > 0 WHERE relnamespace = n.oid
         AND relname IN ('fence', 'probe', 'slots', 'sync_sets') ORDER BY relname, attnum)
     ))), 'hex') FROM pg_namespace AS n WHERE nspname = 'dujiang')";
 
-/// Each default set by `ALTER ROLE` or `ALTER DATABASE`: `name=value`, and the command prefix that addresses it.
+/// Each default set by `ALTER ROLE` or `ALTER DATABASE`: `name=value`, the command prefix that addresses it, and its role.
 const DEFAULTS: &str = "SELECT unnest(setconfig), CASE WHEN setrole = 0 AND setdatabase <> 0
         THEN 'ALTER DATABASE ' || quote_ident(datname)
         ELSE concat('ALTER ROLE ', coalesce(nullif(setrole, 0)::regrole::text, 'ALL'), ' IN DATABASE ' || quote_ident(datname))
-    END FROM pg_db_role_setting LEFT JOIN pg_database ON pg_database.oid = setdatabase";
+    END, setrole::regrole FROM pg_db_role_setting LEFT JOIN pg_database ON pg_database.oid = setdatabase";
 
 impl Replica {
     /// SQL that creates the roles and the database of a new unit, to be run in database `postgres`.
@@ -47,7 +48,7 @@ impl Replica {
         let name = self.settings.application.as_str();
         let app = identifier(name);
         format!(
-            "CREATE ROLE {ROLE_REPLICATION} IN ROLE pg_read_all_data; CREATE ROLE {ROLE_READ_ONLY} IN ROLE pg_read_all_data, pg_read_all_stats;
+            "CREATE ROLE {ROLE_REPLICATION} IN ROLE pg_read_all_data; CREATE ROLE {ROLE_READ_ONLY} IN ROLE pg_read_all_stats;
              CREATE ROLE {app}; CREATE ROLE {ROLE_MAINTENANCE} IN ROLE {app}; CREATE ROLE {ROLE_DBA} IN ROLE {app}; {}
              ALTER ROLE {ROLE_DBA} SET log_statement = 'all'; ALTER ROLE {ROLE_DBA} SET role = {app};
              CREATE ROLE dujiang_reader BYPASSRLS IN ROLE {app};
@@ -134,7 +135,8 @@ impl Replica {
             )
         });
         format!(
-            "ALTER SCHEMA public OWNER TO {app};\n{}\n{fence}\n\n{}",
+            "ALTER SCHEMA public OWNER TO {app}; GRANT USAGE ON SCHEMA public TO {ROLE_READ_ONLY};\n{}\n{}\n{fence}\n\n{}",
+            self.read_only_privileges_sql(),
             objects_sql(),
             outbox.unwrap_or_default()
         )
@@ -195,13 +197,20 @@ impl Replica {
         Ok(())
     }
 
-    /// Resets role and database defaults of protected parameters, and restores role attributes and passwords.
+    /// Resets role and database defaults of protected parameters and all defaults of the read-only role, and restores
+    /// role attributes and passwords.
     pub(crate) async fn repair_roles(&self, session: &Session) -> Result<(), PostgresError> {
         for row in session.prepared_rows("list role and database defaults", DEFAULTS).await? {
             let name = field::<String>(&row, 0).and_then(|pair| protected(&pair));
             if let (Some(name), Some(alter)) = (name, field::<String>(&row, 1)) {
                 self.files.drift().record(name, &alter);
                 session.rows("reset a role or database default", &format!("{alter} RESET {name}")).await?;
+            } else if let Some(alter) =
+                field::<String>(&row, 1).filter(|_| row.get(2) == Some(ROLE_READ_ONLY))
+            {
+                // One reader's defaults would apply to all others, including the checkers.
+                self.files.drift().record(&format!("role {ROLE_READ_ONLY}"), &alter);
+                session.rows("reset the read-only role's defaults", &format!("{alter} RESET ALL")).await?;
             }
         }
         for role in self.roles() {
@@ -237,8 +246,13 @@ impl Replica {
 }
 
 fn objects_sql() -> String {
-    [include_str!("fence.sql"), READ_UNPRIVILEGED, &store_digest_sql("SCHEMA dujiang", SCHEMA_DIGEST)]
-        .concat()
+    [
+        include_str!("fence.sql"),
+        include_str!("read_only.sql"),
+        READ_UNPRIVILEGED,
+        &store_digest_sql("SCHEMA dujiang", SCHEMA_DIGEST),
+    ]
+    .concat()
 }
 
 /// SQL expression: digest of a role's attributes and password verifier.

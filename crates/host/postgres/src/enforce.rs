@@ -8,6 +8,7 @@ use nix::unistd::Pid;
 
 use crate::error::PostgresError;
 use crate::replica::Replica;
+use crate::settings::ROLE_READ_ONLY;
 use crate::sql::{Session, UNLOGGED_STATEMENTS, field, flag, identifier, literal};
 
 /// Sessions whose locks would stop the agent. The query reads no table, so it needs no lock itself.
@@ -39,6 +40,8 @@ impl Replica {
         // Only a primary has a sync set. Standbys receive catalog repairs through replication.
         if self.state().sync_set.is_some() {
             self.enforce_catalogs().await?;
+        } else if let Ok(session) = self.session().await {
+            self.terminate_interfering_readers(&session).await?;
         }
         self.files.drift().checked_at = Some(started);
         Ok(())
@@ -61,6 +64,7 @@ impl Replica {
                 return Ok(());
             }
             self.terminate_blockers(&session).await?;
+            self.terminate_interfering_readers(&session).await?;
             self.repair_fence(&session).await?;
             self.repair_roles(&session).await
         };
@@ -74,14 +78,14 @@ impl Replica {
 
     async fn terminate_blockers(&self, session: &Session) -> Result<(), PostgresError> {
         let role = literal(&identifier(self.settings.application.as_str()));
-        let sql = format!("{BLOCKERS} AND usesysid = to_regrole({role})");
+        let sql = format!("{BLOCKERS} AND usesysid IN (to_regrole({role}), to_regrole('{ROLE_READ_ONLY}'))");
         for pid in session
             .prepared_rows("list blocking sessions", &sql)
             .await?
             .iter()
             .filter_map(|row| field::<i32>(row, 0))
         {
-            tracing::warn!(unit = %self.settings.unit, pid, "terminating an application session whose locks block the agent");
+            tracing::warn!(unit = %self.settings.unit, pid, "terminating a session whose locks block the agent");
             // Unlike `pg_terminate_backend`, a signal needs no lock. It fails only if the session has already ended.
             let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
         }

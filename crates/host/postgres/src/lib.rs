@@ -23,6 +23,7 @@ mod monitor;
 mod observe;
 mod partial_segments;
 mod primary;
+mod read_only;
 mod rebuild;
 mod recovery_target;
 mod replica;

@@ -27,9 +27,9 @@ pub(crate) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Longer than the reconfiguration of the sync set after the loss of a standby.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Keeps a superuser's statements out of logs and metrics, for those that contain a password.
+/// Keeps a superuser's statements out of logs, metrics and `pg_stat_activity`, for those that contain a password.
 pub(crate) const UNLOGGED_STATEMENTS: &str = "SET log_statement = none; SET log_min_error_statement = panic; \
-    SET log_min_duration_statement = -1; SET pg_stat_statements.track = none";
+    SET log_min_duration_statement = -1; SET pg_stat_statements.track = none; SET track_activities = off";
 
 /// Startup options outrank `ALTER DATABASE` and `ALTER ROLE`, so neither can change how the agent's statements run.
 /// The search path excludes every schema in which the application can create functions or operators.

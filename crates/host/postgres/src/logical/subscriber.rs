@@ -63,7 +63,8 @@ impl Replica {
         self.end_replication().await?;
         let app = identifier(self.settings.application.as_str());
         let clear = format!(
-            "DROP OWNED BY {app} CASCADE; GRANT ALL ON DATABASE {app} TO {app}; DELETE FROM dujiang.markers"
+            "DROP OWNED BY {app} CASCADE; GRANT ALL ON DATABASE {app} TO {app}; DELETE FROM dujiang.markers; {}",
+            self.read_only_privileges_sql()
         );
         local.rows_within(SCHEMA_TIMEOUT, "drop the old schema", &clear).await?;
         let create = format!("SET ROLE {app}; {schema}");

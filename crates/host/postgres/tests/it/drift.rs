@@ -31,13 +31,13 @@ async fn pair(dir: &Path) -> Pair {
     Pair { a, b, admin, app, _lease: lease }
 }
 
-async fn run(client: &Client, statements: &[&str]) {
+pub(crate) async fn run(client: &Client, statements: &[&str]) {
     for sql in statements {
         client.batch_execute(sql).await.unwrap_or_else(|error| panic!("{sql}: {error:?}"));
     }
 }
 
-async fn sqlstate(client: &Client, sql: &str) -> Result<(), String> {
+pub(crate) async fn sqlstate(client: &Client, sql: &str) -> Result<(), String> {
     client.batch_execute(sql).await.map_err(|error| error.code().unwrap().code().to_owned())
 }
 
@@ -53,7 +53,7 @@ async fn write(client: &Client, extra: &str) -> Result<(), String> {
     result
 }
 
-async fn wait_until(client: &Client, condition: &str) {
+pub(crate) async fn wait_until(client: &Client, condition: &str) {
     let deadline = Instant::now() + TIMEOUT;
     while !client.query_one(&format!("SELECT {condition}"), &[]).await.unwrap().get::<_, bool>(0) {
         assert!(Instant::now() < deadline, "timed out: {condition}");

@@ -25,7 +25,9 @@ pub(crate) const TTL_MS: u64 = 6_000;
 /// For tests that are not about leases.
 pub(crate) const TTL_LONG_MS: u64 = 50_000;
 /// Sources of the template database; a change invalidates the cache.
-const TEMPLATE_SOURCES: [&str; 4] = [
+const TEMPLATE_SOURCES: [&str; 6] = [
+    include_str!("../../src/read_only.rs"),
+    include_str!("../../src/read_only.sql"),
     include_str!("../../src/fence.sql"),
     include_str!("../../src/bootstrap.rs"),
     include_str!("../../src/catalog.rs"),

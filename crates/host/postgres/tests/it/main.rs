@@ -12,6 +12,7 @@ mod fixtures;
 mod guard;
 mod host_faults;
 mod metrics;
+mod read_only;
 mod rejoin;
 mod replica;
 mod shared_memory;

@@ -186,7 +186,10 @@ impl Node {
             "dujiang_replication" => "postgres".to_owned(),
             application => format!("application/{application}"),
         };
-        let identity = self.ca().identity(&format!("dc/{}/{path}", settings.dc));
+        let identity = match role {
+            "dujiang_readonly" => self.ca().identity("readonly"),
+            _ => self.ca().identity(&format!("dc/{}/{path}", settings.dc)),
+        };
         let tls = Tls::new(&identity, &settings.dc).unwrap();
         let (client, connection) = dujiang_pki::postgres::connect(&config, &tls).await?;
         tokio::spawn(connection);

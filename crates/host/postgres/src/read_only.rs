@@ -1,0 +1,59 @@
+//! The read-only role: its privileges, and the termination of sessions that get in the way despite them (ADR 0071).
+
+use nix::sys::signal::{Signal, kill};
+use nix::unistd::Pid;
+
+use crate::error::PostgresError;
+use crate::replica::Replica;
+use crate::settings::{ROLE_DBA, ROLE_MAINTENANCE, ROLE_READ_ONLY, ROLE_REPLICATION};
+use crate::sql::{Session, field, identifier};
+
+/// A pattern for the built-in functions that any role may execute by default, and that affect other sessions.
+const SIDE_EFFECTS: &str = "^(pg_(try_)?advisory_.*|pg_notify|pg_logical_emit_message|pg_(cancel|terminate)_backend\
+    |txid_current|pg_current_xact_id)$";
+
+/// The read-only sessions that block a session of another role, have written (every role may alter itself), or are in a
+/// transaction while a recovery conflict stalls replay. The query reads no table, so it needs no lock itself.
+const INTERFERING: &str = "
+    WITH sessions AS (
+        SELECT pid, backend_type, backend_xid, xact_start, wait_event_type, wait_event,
+            usesysid IS NOT DISTINCT FROM to_regrole('dujiang_readonly') AS is_reader FROM pg_stat_get_activity(NULL))
+    SELECT pid FROM sessions WHERE is_reader AND backend_type = 'client backend' AND (
+        pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM sessions WHERE wait_event_type = 'Lock' AND NOT is_reader)
+        OR backend_xid IS NOT NULL
+        OR xact_start IS NOT NULL AND EXISTS (SELECT FROM sessions WHERE backend_type = 'startup'
+            AND (wait_event_type = 'BufferPin' OR wait_event LIKE 'RecoveryConflict%')))";
+
+impl Replica {
+    /// SQL that lets the read-only role read whatever the application creates from now on, and reserves the functions with
+    /// side effects for the other roles. `pg_read_all_data` would also cover the password verifiers in `pg_authid`.
+    pub(crate) fn read_only_privileges_sql(&self) -> String {
+        let app = identifier(self.settings.application.as_str());
+        let by_default =
+            format!("ALTER DEFAULT PRIVILEGES FOR ROLE {app}, {ROLE_DBA}, {ROLE_MAINTENANCE} GRANT");
+
+        format!(
+            "{by_default} USAGE ON SCHEMAS TO {ROLE_READ_ONLY};
+             {by_default} SELECT ON TABLES TO {ROLE_READ_ONLY};
+             {by_default} SELECT ON SEQUENCES TO {ROLE_READ_ONLY};
+             DO $$ DECLARE functions text; BEGIN
+                SELECT string_agg(oid::regprocedure::text, ', ') INTO functions FROM pg_proc
+                WHERE pronamespace = 'pg_catalog'::regnamespace AND proname ~ '{SIDE_EFFECTS}';
+                EXECUTE format('REVOKE EXECUTE ON FUNCTION %s FROM PUBLIC', functions);
+                EXECUTE format('GRANT EXECUTE ON FUNCTION %s TO {app}, {ROLE_REPLICATION}', functions);
+             END $$;"
+        )
+    }
+
+    /// Terminates the read-only sessions that delay a writer, a schema change or, on a standby, replay and thus a failover.
+    pub(crate) async fn terminate_interfering_readers(&self, session: &Session) -> Result<(), PostgresError> {
+        let rows = session.prepared_rows("list interfering readers", INTERFERING).await?;
+
+        for pid in rows.iter().filter_map(|row| field::<i32>(row, 0)) {
+            tracing::warn!(unit = %self.settings.unit, pid, "terminating a read-only session that interferes with others");
+            // It fails only if the session has already ended.
+            let _ = kill(Pid::from_raw(pid), Signal::SIGTERM);
+        }
+        Ok(())
+    }
+}
