@@ -62,7 +62,7 @@ def bank_rollouts(bank):
     shutil.copytree(source / "migrations", directory / "migrations")
     for file in source / "dujiang.yaml", bank.program.with_name("dujiang-bank"):
         shutil.copy(file, directory)
-    apply(bank, "bank", stages=[{"name": "production", "application": "bank", "steps": [{"percent": 20, "duration_s": 5}]}])
+    apply(bank, "bank", stages=[{"name": "production", "application": "bank", "privileges": {"sdk": True}, "steps": [{"percent": 20, "duration_s": 5}]}])
     with payments(bank, failures):
         for number in range(IDENTICAL_ROLLOUTS):
             command = ["release", "promote", release(bank, directory, str(number)), "--to", "production", "--emergency", "benchmark run"]
@@ -94,7 +94,7 @@ def push_to_serving(bank, directory, version):
 def faulty_rollout(bank, directory):
     """The release fails a fifth of its requests. Returns the seconds for which it served, and its responses outside the cohort."""
     stage = {"name": "dev", "application": "shop", "environment": "emei-loans-dev", "steps": [{"cohorts": ["staff"], "duration_s": 60}]}
-    apply(bank, "shop", stages=[stage], cohorts={"staff": {"header": "x-channel", "values": ["staff"]}})
+    apply(bank, "shop", stages=[{**stage, "hostnames": SHOP["hostnames"]}], allow_unisolated=True, cohorts={"staff": {"header": "x-channel", "values": ["staff"]}})
     served, outside, number = [], 0, 0
     with ThreadPoolExecutor(1) as pool:
         rollout = pool.submit(bank.run, "release", "promote", release(bank, directory, "bad"), "--to", "dev", check=False)
@@ -142,7 +142,7 @@ def measure(runs):
         (directory / "dujiang.yaml").write_text(json.dumps(SHOP))
         commit(directory, "start")
         stage = {"name": "dev", "application": "shop", "environment": "emei-loans-dev", "automatic": True}
-        apply(bank, "shop", source={"url": f"git://{NET}.1.1/shop", "poll_s": 1}, stages=[stage])
+        apply(bank, "shop", source={"url": f"git://{NET}.1.1/shop", "poll_s": 1}, stages=[{**stage, "hostnames": SHOP["hostnames"]}], allow_unisolated=True)
         with payments(bank, []):
             stats["push_s"] = []
             for number in range(runs + 1):

@@ -10,7 +10,7 @@ from pathlib import Path
 
 import cluster
 from applications import WORKSPACE, Application
-from cluster import DATA, DATA_CENTERS, EXIT_FAILED, EXIT_REJECTED, NEAR, dujiang, wait_for
+from cluster import DATA, DATA_CENTERS, EXIT_FAILED, EXIT_REJECTED, HOME, NEAR, dujiang, wait_for
 from pipelines import ANALYSIS, STAFF, STAFF_STEP, Customers, Project
 
 
@@ -58,6 +58,33 @@ class Pipelines(unittest.TestCase):
             urllib.request.urlopen(request)
         self.assertIn("approval", denied.exception.read().decode())
         cluster.get("pipeline", "core")
+
+    def test_commit_inherits_nothing_from_the_operator(self):
+        project = Project("hostile", hostnames=None)
+        attacks = [
+            ({"sdk": True, "hostnames": []}, "privileges.sdk"),
+            ({"hostnames": ["*"], "routes": [{"prefix": "/v1/accounts/0"}]}, "cannot claim the hostname *"),
+        ]
+        for number, (fields, cause) in enumerate(attacks, 1):
+            project.commit("v1", **fields)
+            dujiang("pipeline", "run", "hostile")
+            self.assertIn(cause, project.promote(f"hostile-{number}", status=EXIT_REJECTED))
+        self.assertNotIn("hostile", dujiang("get", "applications"))
+
+    def test_failed_first_rollout_leaves_nothing_running(self):
+        # The gateway refuses this path, so the verification fails once the instance runs.
+        project = Project("unverified", verify=["/metrics"])
+        release = project.release("v1")
+        self.assertIn("verification failed", project.promote(release, status=EXIT_FAILED))
+        self.assertNotIn("unverified", dujiang("get", "applications"))
+
+        project.fields.update(database=True, data_centers=[HOME, NEAR])
+        self.assertIn("verification failed", project.promote(project.release("v2"), status=EXIT_FAILED))
+        self.assertTrue(cluster.get("application", "unverified")["spec"]["suspended"], "its database is kept")
+        self.assertNotIn("unverified-0", json.loads(dujiang("status", "-o", "json"))["agents"][HOME]["instances"])
+
+        project.configure()
+        project.start("v3")
 
     def test_tampered_release_does_not_run(self):
         project = Project("tampered")
@@ -132,7 +159,7 @@ class Rollouts(unittest.TestCase):
         project = Project("once")
         step = {"name": "build", "run": "echo started-$((6 * 7)); until [ -e proceed ]; do sleep 0.1; done"}
         project.commit("v1", pipeline=steps(step))
-        cluster.apply("Pipeline", "once", source={**project.source, "poll_s": 1}, stages=cluster.get("pipeline", "once")["spec"]["stages"])
+        cluster.apply("Pipeline", "once", **{**cluster.get("pipeline", "once")["spec"], "source": {**project.source, "poll_s": 1}})
         [shell, *_] = wait_for("the step", lambda: cluster.find_processes(lambda _, arguments: any("6 * 7" in it for it in arguments)))
         os.kill(cluster.control_pid(), signal.SIGKILL)
         cluster.wait_control()

@@ -4,6 +4,7 @@ import atexit
 import collections
 import functools
 import json
+import os
 import socket
 import subprocess
 import threading
@@ -59,8 +60,9 @@ class Project(Client):
 
     def configure(self, **stage):
         stage = {"name": "dev", "application": self.name, "environment": DEV, "verify": ["/"], "analysis": ANALYSIS, **stage}
+        stage.setdefault("hostnames", [self.hostname])
         cohorts = {"staff": {"header": "x-channel", "values": ["staff"]}}
-        cluster.apply("Pipeline", self.name, source=self.source, stages=[stage], cohorts=cohorts)
+        cluster.apply("Pipeline", self.name, source=self.source, stages=[stage], cohorts=cohorts, allow_unisolated=os.geteuid() != 0)
 
     def git(self, *args):
         return run("git", "-c", "user.name=li", "-c", "user.email=li@bank.example", *args, cwd=self.directory).strip()

@@ -160,8 +160,17 @@ pub fn new_object<K: Kind>(name: &str, spec: K) -> Object<K> {
 
 /// Admits a controller's creation or update, and returns its transaction.
 pub async fn prepare(app: &App, plural: &str, name: &str, input: &Value) -> ApiResult<Txn> {
+    prepare_write(app, plural, name, Some(input)).await
+}
+
+/// Admits and commits a deletion on behalf of a controller, which holds the write lock. Fails with 409 if the resource has dependents.
+pub async fn delete(app: &App, plural: &str, name: &str) -> ApiResult<()> {
+    app.commit(prepare_write(app, plural, name, None).await?).await.map(drop)
+}
+
+async fn prepare_write(app: &App, plural: &str, name: &str, input: Option<&Value>) -> ApiResult<Txn> {
     let caller = Caller::requester("controller");
-    let mut request = AdmissionRequest::load(app, &caller, app.kind(plural)?, name, Some(input)).await?;
+    let mut request = AdmissionRequest::load(app, &caller, app.kind(plural)?, name, input).await?;
     (request.approved, request.by_controller) = (true, true);
     admit(app, &mut request).await?;
     Ok(request.into_txn()?.1)

@@ -27,7 +27,7 @@ use crate::state::App;
 use crate::{operations, proxy};
 
 /// How often an event stream checks that its session is still valid.
-const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(10);
+const SESSION_CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// Actions that followers serve for any method. Compaction must work while a full store prevents an election.
 const FOLLOWER_ACTIONS: [Action; 12] = [
     Action::ApplicationsRun,

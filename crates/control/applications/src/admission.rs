@@ -31,7 +31,13 @@ impl AdmissionStep for ApplicationAdmission {
                 // All agents of an installation run as root, or none does.
                 check_privileges(&new, old.as_ref(), nix::unistd::geteuid().is_root())?;
                 let behavior = |spec: &ApplicationSpec| {
-                    (spec.template(), spec.hostnames.clone(), spec.routes.clone(), spec.jobs.clone())
+                    (
+                        spec.template(),
+                        spec.hostnames.clone(),
+                        spec.routes.clone(),
+                        spec.jobs.clone(),
+                        spec.suspended,
+                    )
                 };
                 old.is_none_or(|old| behavior(&old) != behavior(&new))
                     && zones(app).await?.application_zone(&new) != DEV_TEST
@@ -88,21 +94,49 @@ pub fn application_key(app: &App, name: &str) -> ApiResult<ApplicationKey> {
         .ok_or_else(|| ApiError::not_found("Application", name))
 }
 
+/// What a change of an application can need beyond the permission to write it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Privilege {
+    /// New code on the SDK, which runs as the platform's user.
+    Sdk,
+    /// New code in a process that the agents cannot give a user of its own.
+    Unisolated,
+    /// New routes on the hostnames that no application owns.
+    SharedRoutes,
+}
+
+/// The privileges that replacing `old` by `new` needs. `has_own_user` says whether agents can isolate a process.
+pub fn required_privileges(
+    new: &ApplicationSpec,
+    old: Option<&ApplicationSpec>,
+    has_own_user: bool,
+) -> Vec<Privilege> {
+    let keeps_code =
+        old.is_some_and(|old| old.template() == new.template() && (new.suspended || !old.suspended));
+    let keeps_routes = old.is_some_and(|old| old.shares_default_host() && old.routes == new.routes);
+
+    let mut required = Vec::new();
+    if !keeps_code && new.sdk {
+        required.push(Privilege::Sdk);
+    } else if !keeps_code && new.image.is_none() && !has_own_user {
+        required.push(Privilege::Unisolated);
+    }
+    if !keeps_routes && new.shares_default_host() {
+        required.push(Privilege::SharedRoutes);
+    }
+    required
+}
+
 /// Rejects the changes with which a user could run code as the platform, or take another application's requests.
-pub fn check_privileges(
+fn check_privileges(
     new: &ApplicationSpec,
     old: Option<&ApplicationSpec>,
     has_own_user: bool,
 ) -> ApiResult<()> {
-    let keeps_routes = |old: &ApplicationSpec| old.shares_default_host() && old.routes == new.routes;
-    let change = if (new.sdk || new.image.is_none() && !has_own_user)
-        && old.is_none_or(|old| old.template() != new.template())
-    {
-        "a program that runs as the platform's user"
-    } else if new.shares_default_host() && !old.is_some_and(keeps_routes) {
-        "routes that are not bound to a hostname"
-    } else {
-        return Ok(());
+    let change = match required_privileges(new, old, has_own_user).first() {
+        Some(Privilege::Sdk | Privilege::Unisolated) => "a program that runs as the platform's user",
+        Some(Privilege::SharedRoutes) => "routes that are not bound to a hostname",
+        None => return Ok(()),
     };
     let detail =
         format!("changing {change} requires an operator certificate; use one, or edit the platform manifest");

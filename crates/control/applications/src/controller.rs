@@ -28,8 +28,11 @@ pub(crate) async fn run(app: App) -> ApiResult<Infallible> {
             if !rollout::is_complete(cached) {
                 let has_unit =
                     cache.units.values().any(|unit| unit.spec.application.as_str() == cached.name());
-                let created =
-                    if cached.spec.database && !has_unit { create_unit(&app, cached).await } else { Ok(()) };
+                let created = if cached.spec.database && !has_unit && !cached.spec.suspended {
+                    create_unit(&app, cached).await
+                } else {
+                    Ok(())
+                };
                 match created {
                     Ok(()) => status = rollout::advance(cached, &hosts, Timestamp::now()),
                     Err(error) if error.0.status >= 500 => return Err(error),

@@ -6,7 +6,7 @@ mod controller;
 mod handlers;
 mod rollout;
 
-pub use admission::{application_key, check_privileges, encrypt_values, zones};
+pub use admission::{Privilege, application_key, encrypt_values, required_privileges, zones};
 use dujiang_apiserver::Extensions;
 
 /// Adds the service to an API server.

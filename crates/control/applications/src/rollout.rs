@@ -38,6 +38,10 @@ pub(crate) fn advance(
     hosts: &BTreeMap<DcId, Vec<HostState>>,
     now: Timestamp,
 ) -> ApplicationStatus {
+    if application.spec.suspended {
+        return suspended(application, now);
+    }
+
     let (spec, generation, mut status) =
         (&application.spec, application.metadata.generation, application.status.clone());
     let template = spec.template();
@@ -81,6 +85,24 @@ pub(crate) fn advance(
         it.number == revision || Some(it.number) == candidate || sets().any(|set| set.revision == it.number)
     });
     status
+}
+
+/// The status of a suspended application. It has no revisions, so that only the next spec runs when it resumes.
+fn suspended(application: &Application, now: Timestamp) -> ApplicationStatus {
+    let reason = "the application is suspended; deploy it, or promote a release".to_owned();
+    let previous = application.status.conditions.iter().find(|condition| condition.reason == reason);
+    let since = previous.map_or(now, |condition| condition.since);
+
+    ApplicationStatus {
+        observed_generation: application.metadata.generation,
+        conditions: vec![Condition {
+            kind: UPDATED.to_owned(),
+            status: ConditionStatus::False,
+            reason,
+            since,
+        }],
+        ..ApplicationStatus::default()
+    }
 }
 
 /// Replaces each host's Pods of a revision by the ready ones that it reports. If it reports none, the last ones are kept:

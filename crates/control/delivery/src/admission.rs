@@ -37,20 +37,24 @@ impl AdmissionStep for DeliveryAdmission {
                 }
                 let works_alone = request.caller.is_administrator()
                     && !approval_required(app, &request.caller.name).await?;
-                let Some(mut new) = new else {
+                let Some(new) = new else {
                     // Without its pipeline, a production application cannot be rolled back.
                     request.needs_approval = (reaches_production && !works_alone).then_some(true);
                     return Ok(());
                 };
                 let is_changed = old.is_none_or(|old| old.spec != new.spec);
                 reaches_production |= check_stages(app, &new).await?;
-                new.status.privileged =
-                    request.caller.has_certificate() || new.status.privileged && !is_changed;
-                (request.new, request.needs_approval) =
-                    (Some(new.to_document()), Some(is_changed && reaches_production && !works_alone));
+                if is_changed {
+                    check_may_change(request, &new)?;
+                }
+
+                let is_sensitive = reaches_production || new.spec.grants_privileges();
+                request.needs_approval = Some(is_changed && is_sensitive && !works_alone);
             }
             PipelineSecretSpec::KIND => {
                 let Some(mut secret) = typed::<PipelineSecretSpec>(new) else { return Ok(()) };
+                // Secrets are the environment of the build, and a variable such as `LD_PRELOAD` runs code in it.
+                check_may_change(request, &app.require::<PipelineSpec>(request.name).await?)?;
                 encrypt_values(&pipeline_key(app, request.name)?, &mut secret.spec.secrets)?;
                 request.new = Some(secret.to_document());
             }
@@ -64,6 +68,20 @@ impl AdmissionStep for DeliveryAdmission {
         }
         Ok(())
     }
+}
+
+/// Whoever chooses the source of a pipeline with privileges can use them, so every change takes an operator certificate.
+fn check_may_change(request: &AdmissionRequest<'_>, pipeline: &Pipeline) -> ApiResult<()> {
+    // An approved change passed this check when it was requested.
+    if !pipeline.spec.grants_privileges() || request.caller.has_certificate() || request.approved {
+        return Ok(());
+    }
+
+    let detail = format!(
+        "the pipeline {} grants privileges; use an operator certificate to change it or its secrets",
+        pipeline.name()
+    );
+    Err(ApiError::new(Code::Forbidden, detail))
 }
 
 /// The releases that any instance runs or is about to.
@@ -91,6 +109,11 @@ async fn check_stages(app: &App, pipeline: &Pipeline) -> ApiResult<bool> {
         if is_production && stage.automatic {
             return Err(ApiError::invalid(format!(
                 "spec.stages[{index}].automatic: needs an environment in the dev/test zone"
+            )));
+        }
+        if !is_production && !stage.privileges.is_empty() {
+            return Err(ApiError::invalid(format!(
+                "spec.stages[{index}].privileges: cannot be granted in the dev/test zone, where rollouts need no approval"
             )));
         }
         reaches_production |= is_production;

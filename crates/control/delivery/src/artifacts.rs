@@ -150,7 +150,7 @@ pub(crate) async fn create(
     pipeline: &str,
     staging: TempDir,
     created_by: &str,
-    privileged: bool,
+    trusted: bool,
 ) -> ApiResult<ReleaseSpec> {
     let package = staging.path().join(PACKAGE_FILE);
     let path = package.clone();
@@ -188,7 +188,7 @@ pub(crate) async fn create(
             components,
             findings,
             created_by,
-            privileged,
+            trusted,
         })
     })
     .await

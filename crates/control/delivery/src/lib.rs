@@ -6,6 +6,7 @@ mod admission;
 mod artifacts;
 mod controller;
 mod handlers;
+mod privileges;
 mod source;
 mod support;
 mod workflows;

@@ -42,9 +42,9 @@ pub(crate) async fn repository(app: &App, pipeline: &Pipeline) -> ApiResult<Repo
         .source
         .clone()
         .ok_or_else(|| rejected(format!("{name} has no source; use `dujiang release create`")))?;
-    if !has_isolation() && !pipeline.status.privileged {
+    if !has_isolation() && !pipeline.spec.allow_unisolated {
         return Err(rejected(format!(
-            "the agents are not root, so the steps of {name} would run as the platform's user; apply it with an operator certificate"
+            "the agents are not root, so the steps of {name} would run as the platform's user; an operator can set `allow_unisolated: true`"
         )));
     }
     Ok(Repository { pipeline: name.to_owned(), source, token: secrets(app, name).await?.remove(GIT_TOKEN) })

@@ -159,6 +159,9 @@ pub struct ApplicationSpec {
     pub data_centers: BTreeSet<DcId>,
     /// Instances per host.
     pub instances: u16,
+    /// Stops its instances and its cache, and keeps its data. The next deployment or rollout resumes it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub suspended: bool,
     /// Port of the first instance; instance n listens on `port + n`. Updates use the ports from `port + 32`, and a cache `port + 64`.
     pub port: u16,
     /// Routing rules; the first match wins.

@@ -28,6 +28,14 @@ pub(crate) fn admit(inventory: &Inventory, new: &mut Document) -> Result<(), Pro
     require(environment.is_some(), "spec.environment", "does not exist; see `dujiang get environments`")?;
     let expires = environment.is_some_and(|it| it.spec.expires_at.is_some());
     require(!expires, "spec.environment", "expires; applications need a permanent environment")?;
+    let is_dev_test = environment.is_some_and(|environment| environment.spec.zone == DEV_TEST);
+    let is_shared =
+        new.typed::<ApplicationSpec>().is_ok_and(|application| application.spec.shares_default_host());
+    require(
+        !(is_dev_test && is_shared),
+        "spec.hostnames",
+        "an application in dev/test cannot share the hostnames of production; use its own instead of `*` or `sdk`",
+    )?;
     for field in ["memory_mib", "cpu_millis"] {
         require(
             !new.spec[field].is_null(),

@@ -74,6 +74,8 @@ pub struct RolloutProgress {
     pub previous: Option<String>,
     /// Whether the application ran the release from its creation, so that there is no canary.
     pub is_first: bool,
+    /// Whether the rollout created or resumed the application, which its failure therefore removes.
+    pub owns_application: bool,
     /// The running migration of the application's units.
     pub migration: Option<String>,
     /// The canary steps that have started.

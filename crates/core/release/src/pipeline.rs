@@ -38,6 +38,10 @@ pub struct PipelineSpec {
     /// Named groups of customers, for canary steps.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     pub cohorts: BTreeMap<String, Cohort>,
+    /// Lets builds and programs run as the platform's user where the agents are not root, and so cannot isolate them. Whoever
+    /// can commit then controls the platform, so this is for a developer's machine. It grants nothing under root.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub allow_unisolated: bool,
 }
 
 /// A branch of a Git repository.
@@ -78,7 +82,10 @@ pub struct Stage {
     /// Promotes each release as soon as it may enter. Only in the dev/test zone.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub automatic: bool,
-    /// Replaces the project's hostnames.
+    /// What its releases may do beyond an ordinary application. Not in the dev/test zone.
+    #[serde(default, skip_serializing_if = "StagePrivileges::is_empty")]
+    pub privileges: StagePrivileges,
+    /// Replaces the project's hostnames. Without it, a release cannot add a hostname to the application.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub hostnames: Option<Vec<String>>,
     /// Replaces the applications that the project calls.
@@ -96,6 +103,25 @@ pub struct Stage {
     /// How each step compares the canary with the stable version.
     #[serde(default)]
     pub analysis: AnalysisSpec,
+}
+
+/// The privileges of a stage's releases. Granting one takes an operator certificate and approval.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct StagePrivileges {
+    /// They may be programs on the SDK, which run as the platform's user and can read its keys.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub sdk: bool,
+    /// The path prefixes below which they may have routes on the hostnames that no application owns (`*`).
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub shared_prefixes: Vec<String>,
+}
+
+impl StagePrivileges {
+    /// Whether nothing is granted.
+    pub fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
 }
 
 /// One step of a canary. It adds its customers to those of the earlier steps.
@@ -135,8 +161,6 @@ impl CanaryStep {
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(default)]
 pub struct PipelineStatus {
-    /// Whether an operator certificate wrote the spec, so that its steps and releases may run as the platform's user.
-    pub privileged: bool,
     /// The number of the latest release.
     pub releases: u32,
     /// The latest commit for which a poll or a webhook started a run.
@@ -162,6 +186,11 @@ pub struct StageStatus {
 }
 
 impl PipelineSpec {
+    /// Whether it grants any privilege. Only an operator certificate can then change it or its secrets.
+    pub fn grants_privileges(&self) -> bool {
+        self.allow_unisolated || self.stages.iter().any(|stage| !stage.privileges.is_empty())
+    }
+
     /// A stage with the one before it. The error lists the stages.
     pub fn stage(&self, name: &str) -> Result<(&Stage, Option<&Stage>), String> {
         let index = self.stages.iter().position(|stage| stage.name == name);
@@ -187,7 +216,7 @@ impl Kind for PipelineSpec {
     }
 
     fn validate(new: &Pipeline, _: Option<&Pipeline>, others: &ResourceSet, errors: &mut FieldErrors) {
-        let Self { source, stages, cohorts } = &new.spec;
+        let Self { source, stages, cohorts, .. } = &new.spec;
         errors.length("metadata.name", new.name().len(), 1..=NAME_LEN_MAX);
         if let Some(source) = source {
             validate_source(source, errors);
@@ -229,11 +258,15 @@ impl Kind for PipelineSpec {
             );
             let is_path =
                 |path: &String| path.starts_with('/') && path.bytes().all(|byte| byte.is_ascii_graphic());
-            errors.require(
-                stage.verify.len() <= LIST_MAX && stage.verify.iter().all(is_path),
-                &field("verify"),
-                "must be up to 16 URL paths",
-            );
+            for (name, paths) in
+                [("verify", &stage.verify), ("privileges.shared_prefixes", &stage.privileges.shared_prefixes)]
+            {
+                errors.require(
+                    paths.len() <= LIST_MAX && paths.iter().all(is_path),
+                    &field(name),
+                    "must be up to 16 URL paths",
+                );
+            }
             errors.nested(&field("analysis"), stage.analysis.validate());
             errors.length(&field("steps"), stage.steps.len(), 0..=LIST_MAX);
             for (index, step) in stage.steps.iter().enumerate() {

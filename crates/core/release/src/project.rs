@@ -153,7 +153,7 @@ impl Project {
     /// The fields of an application's spec that the project determines. With the SDK, the platform manifest has the routes.
     pub fn fields(&self, template: &InstanceTemplate) -> Map<String, Value> {
         let Self { owner, sdk, environment, autoscale, hostnames, routes, database, cache, jobs, .. } = self;
-        let mut parts = vec![json!(template), json!({"owner": owner, "sdk": sdk})];
+        let mut parts = vec![json!(template), json!({"owner": owner, "sdk": sdk, "suspended": false})];
         parts.extend((!sdk).then(|| {
             json!({"environment": environment, "autoscale": autoscale, "hostnames": hostnames, "routes": routes,
                 "database": database, "cache": cache, "jobs": jobs})

@@ -39,8 +39,9 @@ pub struct ReleaseSpec {
     pub findings: usize,
     /// The pipeline run that built it, or the user who uploaded it.
     pub created_by: String,
-    /// Whether it may run as the platform's user.
-    pub privileged: bool,
+    /// Whether it may use what a stage grants: it was uploaded with an operator certificate, or built while only such a
+    /// certificate could change its pipeline. This grants nothing by itself.
+    pub trusted: bool,
 }
 
 /// The origin of a package.

@@ -80,6 +80,7 @@ impl Driver for ServerDriver {
     async fn undo(&mut self, step: &Step<usize>, operation: &mut Operation) -> Result<(), String> {
         self.reset(true);
         self.ctx.operation_uid.clone_from(&operation.metadata.uid);
+        self.ctx.operation_result.clone_from(&operation.status.result);
         let attempt = self.entry.workflow.undo(&mut self.ctx, step.id, &operation.spec.params);
         timeout(ATTEMPT_TIMEOUT, attempt)
             .await

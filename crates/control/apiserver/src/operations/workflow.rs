@@ -112,6 +112,8 @@ pub struct Context {
     pub password_share: Option<String>,
     /// During an undo, the operation's UID.
     pub operation_uid: String,
+    /// During an undo, the result that the operation's steps have recorded.
+    pub operation_result: Option<Value>,
     unit_lock: Option<WriteGuard>,
 }
 
@@ -123,6 +125,7 @@ impl Context {
             active: Vec::new(),
             password_share: None,
             operation_uid: String::new(),
+            operation_result: None,
             unit_lock: None,
         }
     }

@@ -26,6 +26,7 @@ mod mtls;
 mod oidc;
 mod openapi;
 mod openapi_fuzz;
+mod pipelines;
 mod readiness;
 mod recording_store;
 mod resources;

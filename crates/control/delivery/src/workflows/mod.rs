@@ -1,6 +1,7 @@
 //! The workflows of the delivery service.
 
 mod canary;
+mod first_rollout;
 mod hold;
 mod plan;
 mod rollout;

@@ -11,7 +11,6 @@ use dujiang_api::validation::decode;
 use dujiang_api::{DcId, Kind as _};
 use dujiang_apiserver::error::{ApiError, ApiResult};
 use dujiang_apiserver::{App, admission};
-use dujiang_applications::check_privileges;
 use dujiang_artifact::Metadata;
 use dujiang_compliance::{subjects_of_resource, team_and_zone};
 use dujiang_release::migrations::check_compatible;
@@ -25,6 +24,7 @@ use jiff::Timestamp;
 use serde_json::{Value, json};
 
 use crate::artifacts;
+use crate::privileges::Grants;
 use crate::support::{has_isolation, is_production, rejected};
 
 /// Gives an approver one working day.
@@ -108,9 +108,14 @@ impl Records {
         self.application.as_ref().ok_or_else(|| rejected(format!("{} was deleted", self.stage.application)))
     }
 
-    /// The release in the application's spec.
+    /// The application, unless it is missing or suspended.
+    pub(super) fn active_application(&self) -> Option<&Application> {
+        self.application.as_ref().filter(|application| !application.spec.suspended)
+    }
+
+    /// The release in the application's spec, unless it is suspended.
     pub(super) fn running(&self) -> Option<&str> {
-        Some(&self.application.as_ref()?.spec.release.as_ref()?.name)
+        Some(&self.active_application()?.spec.release.as_ref()?.name)
     }
 
     /// How long an approval may take, if the rollout needs one.
@@ -172,7 +177,7 @@ pub(super) struct Plan {
 impl Plan {
     pub(super) async fn new(
         app: &App,
-        Records { stage, release, application, .. }: &Records,
+        Records { pipeline, stage, release, application }: &Records,
     ) -> ApiResult<Self> {
         let metadata = artifacts::metadata(app, &release.spec).await?;
         let mut project = metadata.project().map_err(rejected)?;
@@ -200,17 +205,15 @@ impl Plan {
         };
         let spec: ApplicationSpec =
             decode("spec", &with_fields(base, &project.fields(&template))).map_err(|error| vec![error])?;
-        if !release.spec.privileged {
-            let denied = |error: ApiError| {
-                rejected(format!(
-                    "{} was not created with an operator certificate: {}",
-                    release.name(),
-                    error.0.detail
-                ))
-            };
-            check_privileges(&spec, application.as_ref().map(|it| &it.spec), has_isolation())
-                .map_err(denied)?;
-        }
+
+        let grants = Grants {
+            stage,
+            allow_unisolated: pipeline.spec.allow_unisolated,
+            is_release_trusted: release.spec.trusted,
+            has_isolation: has_isolation(),
+        };
+        grants.check(&spec, application.as_ref().map(|application| &application.spec))?;
+
         Ok(Self { metadata, spec })
     }
 

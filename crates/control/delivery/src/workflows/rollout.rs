@@ -24,7 +24,7 @@ use jiff::Timestamp;
 use serde_json::json;
 
 use super::plan::{Mode, Plan, Records, RolloutRequest, put};
-use super::{canary, schema};
+use super::{canary, first_rollout, schema};
 use crate::support::{competitors, rejected, result_of, wait};
 
 const MIGRATION_TIMEOUT_S: u64 = 24 * 3600;
@@ -127,7 +127,14 @@ impl<P: RolloutRequest> Workflow for RolloutWorkflow<P> {
         }
     }
 
-    async fn undo(ctx: &mut Context, _: &P, _: RolloutStep) -> ApiResult<()> {
+    async fn undo(ctx: &mut Context, params: &P, step: RolloutStep) -> ApiResult<()> {
+        let (release, _) = params.names();
+        match step {
+            RolloutStep::Check => return first_rollout::suspend(ctx, release).await,
+            RolloutStep::Queue => return first_rollout::remove(ctx, release).await,
+            _ => {}
+        }
+
         let applications = ctx.app.resources.list::<ApplicationSpec>().await?;
         // The canary is found by its preview token, because the stage may have been changed or deleted.
         let is_own = |it: &Application| {
@@ -225,15 +232,16 @@ async fn check(
         )));
     }
     let (plan, findings) = Plan::checked(app, records, mode).await?;
-    match &records.application {
+    match records.active_application() {
         None => ctx.txn = put(app, name, &plan.spec).await?,
         Some(it) if plan.spec.database && !it.spec.database => {
             ctx.txn = put(app, name, &ApplicationSpec { database: true, ..it.spec.clone() }).await?;
         }
         Some(_) => {}
     }
+    progress.owns_application = records.active_application().is_none();
     progress.is_first =
-        records.application.as_ref().is_none_or(|it| it.spec.template() == plan.spec.template());
+        records.active_application().is_none_or(|it| it.spec.template() == plan.spec.template());
     (progress.application, progress.previous) =
         (name.to_owned(), records.running().filter(|it| *it != records.release.name()).map(str::to_owned));
     let ReleaseSpec { digest, provenance, tests, .. } = &records.release.spec;

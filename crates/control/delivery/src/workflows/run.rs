@@ -135,7 +135,7 @@ impl Workflow for RunWorkflow {
                     &params.pipeline,
                     package,
                     operation.name(),
-                    pipeline.status.privileged,
+                    pipeline.spec.grants_privileges(),
                 )
                 .await?;
                 let digest = release.digest.clone();

@@ -95,6 +95,7 @@ impl Kind for ApplicationSpec {
         validate_resources(spec, others, errors);
         validate_hostnames(new, others, errors);
         validate_routes(&spec.routes, errors);
+        validate_shared_routes(spec, others, errors);
         errors.nested("spec.auth", spec.auth.iter().flat_map(AuthSpec::validate));
         errors.nested("spec.hooks", spec.hooks.iter().flat_map(HooksSpec::validate));
         errors.nested("spec.reports", spec.reports.iter().flat_map(ReportsSpec::validate));
@@ -270,6 +271,26 @@ fn validate_hostnames(application: &Application, others: &ResourceSet, errors: &
             others.list::<ApiSpec>().iter().find(|api| api.spec.hostname.as_ref() == Some(hostname))
         {
             errors.add(field, format!("{hostname} requires API keys for {}", api.name()));
+        }
+    }
+}
+
+/// On the hostnames that no application owns, the longest prefix wins. It may take requests only from a catch-all route.
+fn validate_shared_routes(spec: &ApplicationSpec, others: &ResourceSet, errors: &mut FieldErrors) {
+    if !spec.shares_default_host() {
+        return;
+    }
+
+    let is_below = |inner: &str, outer: &str| inner == outer || outer != "/" && inner.starts_with(outer);
+    for other in others.list::<ApplicationSpec>().iter().filter(|other| other.spec.shares_default_host()) {
+        for (index, RouteRule { prefix, .. }) in spec.routes.iter().enumerate().take(ROUTES_MAX) {
+            let mut taken = other.spec.routes.iter().map(|rule| &rule.prefix);
+            if let Some(taken) = taken.find(|taken| is_below(prefix, taken) || is_below(taken, prefix)) {
+                errors.add(
+                    &format!("spec.routes[{index}].prefix"),
+                    format!("{prefix} overlaps {taken}, a route of {}; use another prefix, or a hostname of its own", other.name()),
+                );
+            }
         }
     }
 }

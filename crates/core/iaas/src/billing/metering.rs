@@ -115,7 +115,8 @@ fn current_usage(inventory: &Inventory) -> BTreeMap<(String, String), Usage> {
         shares.retain(|(tenant, _)| *tenant != owner);
         shares.push((owner, 100_u64.saturating_sub(shares.iter().map(|(_, percent)| percent).sum())));
         let (scope, spec) = (ApplicationSpec::key(name), &application.spec);
-        let instances = u64::from(spec.instances) * inventory.host_count(spec);
+        let instances =
+            if spec.suspended { 0 } else { u64::from(spec.instances) * inventory.host_count(spec) };
         for (payer, percent) in shares {
             add(payer, scope.clone(), &scope, &[(Meter::Instance, instances * percent)], None);
             for (unit_name, unit) in

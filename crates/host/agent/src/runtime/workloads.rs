@@ -35,9 +35,11 @@ fn json_file(value: impl Serialize) -> Secret {
 }
 
 impl HostView<'_> {
-    /// The applications of this data center.
+    /// The applications that run in this data center.
     pub(super) fn applications(&self) -> impl Iterator<Item = (&AppId, &Arc<Application>)> {
-        self.resources.applications.iter().filter(|(_, it)| it.spec.data_centers.contains(&self.options.dc))
+        self.resources.applications.iter().filter(|(_, application)| {
+            !application.spec.suspended && application.spec.data_centers.contains(&self.options.dc)
+        })
     }
 
     /// The application's key and the content of its certificate file, once the host has both.

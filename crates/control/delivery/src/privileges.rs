@@ -1,0 +1,121 @@
+//! Checks what a release asks for against what its pipeline grants (ADR 0070). A commit's author needs no platform account.
+
+use dujiang_api::platform::ApplicationSpec;
+use dujiang_apiserver::error::ApiResult;
+use dujiang_applications::{Privilege, required_privileges};
+use dujiang_release::pipeline::Stage;
+
+use crate::support::rejected;
+
+/// What one release may do in one stage.
+pub(crate) struct Grants<'a> {
+    pub(crate) stage: &'a Stage,
+    pub(crate) allow_unisolated: bool,
+    pub(crate) is_release_trusted: bool,
+    /// Whether agents give each program a user of its own.
+    pub(crate) has_isolation: bool,
+}
+
+impl Grants<'_> {
+    /// Rejects the application's next spec unless everything that it adds to `old` is granted.
+    pub(crate) fn check(&self, new: &ApplicationSpec, old: Option<&ApplicationSpec>) -> ApiResult<()> {
+        let stage = &self.stage.name;
+
+        // A hostname without an owner is not unused: it reaches the applications that share the default host.
+        let allowed = self.stage.hostnames.as_ref().or(old.map(|old| &old.hostnames));
+        if let Some(hostname) =
+            new.hostnames.iter().find(|name| allowed.is_none_or(|allowed| !allowed.contains(name)))
+        {
+            return Err(rejected(format!(
+                "a release cannot claim the hostname {hostname}; list it in the `hostnames` of the stage {stage}"
+            )));
+        }
+
+        for privilege in required_privileges(new, old, self.has_isolation) {
+            if let Some(grant) = self.missing_grant(privilege, new) {
+                return Err(rejected(format!(
+                    "the release needs {grant} to enter {stage}; an operator can grant it in the pipeline"
+                )));
+            }
+            if !self.is_release_trusted {
+                return Err(rejected(format!(
+                    "the release cannot use the privileges of {stage}; run the pipeline again, or upload it with an operator certificate"
+                )));
+            }
+        }
+
+        // A project on the SDK does not take on the stage's environment, and would leave its zone and quota.
+        if new.environment != self.stage.environment {
+            return Err(rejected(format!(
+                "the release would not run in the environment of {stage}; create its application in the platform manifest"
+            )));
+        }
+        Ok(())
+    }
+
+    fn missing_grant(&self, privilege: Privilege, new: &ApplicationSpec) -> Option<String> {
+        let granted = &self.stage.privileges;
+        match privilege {
+            Privilege::Sdk => (!granted.sdk).then(|| "`privileges.sdk`".to_owned()),
+            Privilege::Unisolated => (!self.allow_unisolated).then(|| "`allow_unisolated`".to_owned()),
+            Privilege::SharedRoutes => {
+                let is_granted =
+                    |prefix: &str| granted.shared_prefixes.iter().any(|outer| prefix.starts_with(outer));
+                let route = new.routes.iter().find(|route| !is_granted(&route.prefix))?;
+                Some(format!("{} in `privileges.shared_prefixes`", route.prefix))
+            }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use dujiang_release::project::{initial_spec, with_fields};
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    #[test]
+    fn release_gets_only_what_its_stage_grants() {
+        let sdk = json!({"sdk": true});
+        let plain = json!({});
+        let named = json!({"hostnames": ["pay.example"]});
+        let shared = |prefix| json!({"hostnames": ["*"], "routes": [{"prefix": prefix}]});
+        let sharing = json!({"hostnames": ["*"], "privileges": {"shared_prefixes": ["/shop/"]}});
+
+        for (stage, project, circumstances, refusal) in [
+            (&plain, &plain, "untrusted", None),
+            (&plain, &sdk, "", Some("privileges.sdk")),
+            (&plain, &sdk, "allow_unisolated", Some("privileges.sdk")),
+            (&json!({"privileges": sdk}), &sdk, "", None),
+            (&json!({"privileges": sdk}), &sdk, "untrusted", Some("operator certificate")),
+            (&json!({"privileges": sdk, "environment": "a-b-c"}), &sdk, "", Some("environment")),
+            (&plain, &plain, "rootless", Some("allow_unisolated")),
+            (&plain, &plain, "rootless allow_unisolated", None),
+            (&plain, &named, "", Some("hostname pay.example")),
+            (&named, &named, "", None),
+            (&plain, &shared("/v1/orders/0"), "", Some("hostname *")),
+            (&sharing, &shared("/v1/orders/0"), "", Some("shared_prefixes")),
+            (&sharing, &shared("/shop/cart/"), "", None),
+        ] {
+            let stage =
+                with_fields(json!({"name": "first", "application": "shop"}), stage.as_object().unwrap());
+            let mut spec = with_fields(initial_spec(9_000, &[]), project.as_object().unwrap());
+            spec["command"] = json!("run.sh");
+            let grants = Grants {
+                stage: &from_value(stage).unwrap(),
+                allow_unisolated: circumstances.contains("allow_unisolated"),
+                is_release_trusted: !circumstances.contains("untrusted"),
+                has_isolation: !circumstances.contains("rootless"),
+            };
+
+            let detail = grants.check(&from_value(spec).unwrap(), None).err().map(|error| error.0.detail);
+
+            assert_eq!(detail.is_some(), refusal.is_some(), "{project} {circumstances}: {detail:?}");
+            assert!(
+                detail.unwrap_or_default().contains(refusal.unwrap_or_default()),
+                "{project} {circumstances}"
+            );
+        }
+    }
+}
