@@ -22,7 +22,7 @@ const INTERFERING: &str = "
         pid IN (SELECT unnest(pg_blocking_pids(pid)) FROM sessions WHERE wait_event_type = 'Lock' AND NOT is_reader)
         OR backend_xid IS NOT NULL
         OR xact_start IS NOT NULL AND EXISTS (SELECT FROM sessions WHERE backend_type = 'startup'
-            AND (wait_event_type = 'BufferPin' OR wait_event LIKE 'RecoveryConflict%')))";
+            AND (wait_event_type IN ('Lock', 'BufferPin') OR wait_event LIKE 'RecoveryConflict%')))";
 
 impl Replica {
     /// SQL that lets the read-only role read whatever the application creates from now on, and reserves the functions with
