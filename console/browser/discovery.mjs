@@ -1,6 +1,6 @@
 /**
  * Browser test of the generic pages, against an API server with a kind (`Queue`) and a workflow (`reserve`) that the console
- * has no code for. The users `admin` (administrator and operator) and `wang` (member) have the given password.
+ * has no code for. The users `admin` (administrator and operator) and `wang` (operator) have the given password.
  */
 import assert from 'node:assert/strict';
 import { actions } from './support/actions.mjs';
@@ -114,7 +114,7 @@ await runSteps({
     await signOut('admin');
   },
 
-  async 'shows a member only the permitted pages, on a phone'() {
+  async 'shows an operator only the permitted pages, on a phone'() {
     await page.setViewportSize({ width: 390, height: 844 });
     await signIn('wang', password);
     await button('Menu').click();

@@ -11,9 +11,10 @@ test('a common prefix is not containment', () => {
   expect(outermost(['emei', 'emei-loans-dev', 'emeishan-web', 'emeishan-web-dev'])).toEqual(['emei', 'emeishan-web']);
 });
 
-test('a tenant’s user has a scope and no staff role', () => {
+test('a tenant’s user has a tenant role and no staff role', () => {
   expect(isTenantUser(['member', 'tenant-admin@emei'])).toBe(true);
-  for (const grants of [[], ['member'], ['operator@chengdu-1'], ['member@emei', 'auditor']]) expect(isTenantUser(grants)).toBe(false);
+  expect(isTenantUser(['member'])).toBe(true);
+  for (const grants of [[], ['operator@chengdu-1'], ['member@emei', 'auditor']]) expect(isTenantUser(grants)).toBe(false);
 });
 
 test('rounds and compares amounts exactly', () => {

@@ -6,9 +6,9 @@ export const isWithin = (name: string, scope: string) => name === scope || name.
 
 export const environmentOf = (name: string) => name.split('-').slice(0, 3).join('-');
 
-/** Whether all grants are tenant roles, and at least one has a scope. */
+/** Whether all grants are tenant roles. Even without a scope, these cannot read the platform's status. */
 export const isTenantUser = (grants: string[]) =>
-  grants.every((grant) => TENANT_ROLES.includes(grant.split('@')[0]!)) && grants.some((grant) => grant.includes('@'));
+  grants.every((grant) => TENANT_ROLES.includes(grant.split('@')[0]!)) && grants.length > 0;
 
 /** The scopes that lie within no other. */
 export function outermost(scopes: string[]): string[] {

@@ -59,7 +59,7 @@ async fn supports_custom_kind_and_workflow() {
     server.kill();
     server.restart().await;
     let console = server.open_console().await;
-    signed_in(&server, console, "wang", &["member"]).await;
+    signed_in(&server, console, "wang", &["operator"]).await;
     signed_in(&server, console, "admin", &["administrator", "operator"]).await;
     run_script("discovery", &[&format!("http://{console}"), PASSWORD]).await;
 }
