@@ -24,7 +24,7 @@ async fn read(user: &Browser, path: &str) -> String {
 async fn no_collection_discloses_what_the_caller_does_not_own() {
     let mut server = TestServer::with_platform().await;
     make_cloud(&server).await;
-    server.put("/v1/units/confidential", &unit("0-9", 5401, "synchronous")).await;
+    server.put("/v1/units/shared-unit", &unit("0-9", 5401, "synchronous")).await;
     let console = server.open_console().await;
     let team = signed_in(&server, console, "wang", &["application-team"]).await;
     let tenant = signed_in(&server, console, "li", &["tenant-admin@emei"]).await;
@@ -52,6 +52,9 @@ async fn no_collection_discloses_what_the_caller_does_not_own() {
         for user in [&tenant, &unscoped] {
             let text = read(user, path).await;
             assert!(!text.contains("confidential") && !text.contains("payroll"), "{path}: {text}");
+
+            // The tenant pays a share of this unit, so its charges name it.
+            assert!(!text.contains("shared-unit") || path.starts_with("/v1/billing/"), "{path}: {text}");
         }
     }
 }
