@@ -159,6 +159,9 @@ pub struct ApplicationSpec {
     pub data_centers: BTreeSet<DcId>,
     /// Instances per host.
     pub instances: u16,
+    /// Stops its instances and its cache, and keeps its data. The next deployment or rollout resumes it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub suspended: bool,
     /// Port of the first instance; instance n listens on `port + n`. Updates use the ports from `port + 32`, and a cache `port + 64`.
     pub port: u16,
     /// Routing rules; the first match wins.
@@ -259,6 +262,10 @@ pub struct RouteRule {
     /// it at the application, and forwards the request under its key or to the legacy system.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub aliases: bool,
+    /// Declares that the application executes a write at most once for each `Idempotency-Key`, also while the first attempt
+    /// is still running. Only then is a write sent again after it may have been executed.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub deduplicates: bool,
 }
 
 /// The limits of one route. An omitted one has the gateway's default.
