@@ -44,9 +44,9 @@ CREATE UNIQUE INDEX postings_by_reversed ON postings (reverses) WHERE reverses I
 CREATE TRIGGER postings_no_delete BEFORE DELETE OR TRUNCATE ON postings
     FOR EACH STATEMENT EXECUTE FUNCTION reject_change('reverse the posting');
 
--- Partitioned by business day.
+-- Not partitioned: a query would plan and lock every partition that it cannot exclude in advance (ADR 0068).
 CREATE TABLE entries (
-    entry bigint NOT NULL,
+    entry bigint PRIMARY KEY,
     posting uuid NOT NULL,
     booking_day date NOT NULL,
     -- An account number, or the name of an internal account such as cash.
@@ -61,16 +61,41 @@ CREATE TABLE entries (
     gl text COLLATE "C",
     -- Without an explicit key, the key derived from the account; saves a lookup when summing a day.
     default_gl text COLLATE "C",
-    PRIMARY KEY (entry, booking_day),
     CHECK ((balance_after IS NULL) = (account >= 'a')),
     CONSTRAINT value_day_within_31_days CHECK (value_day <= booking_day + 31)
-) PARTITION BY RANGE (booking_day);
-CREATE INDEX entries_by_account ON entries (account, entry);
+-- By default, vacuum would wait for a fifth of all history and then process that much at once.
+) WITH (autovacuum_vacuum_insert_scale_factor = 0, autovacuum_vacuum_insert_threshold = 1000000);
+CREATE INDEX entries_by_account ON entries (account, booking_day, entry);
 -- End-of-day processing must find the few back-valued and forward-valued entries.
-CREATE INDEX entries_valued_before ON entries (account) WHERE value_day < booking_day;
-CREATE INDEX entries_valued_after ON entries (account) WHERE value_day > booking_day;
+CREATE INDEX entries_valued_before ON entries (booking_day, account) WHERE value_day < booking_day;
+CREATE INDEX entries_valued_after ON entries (booking_day, account) WHERE value_day > booking_day;
 CREATE TRIGGER entries_append_only BEFORE UPDATE OR DELETE OR TRUNCATE ON entries
     FOR EACH STATEMENT EXECUTE FUNCTION reject_change('post a correction');
+
+-- The entries in a range of numbers. OFFSET 0 keeps the caller's conditions from selecting another index.
+CREATE FUNCTION entries_between(first bigint, last bigint) RETURNS SETOF entries LANGUAGE sql STABLE AS $$
+    SELECT * FROM public.entries WHERE entry BETWEEN first AND last ORDER BY entry OFFSET 0
+$$;
+
+-- The highest-numbered entries of an account up to a booking day and below an entry number.
+--
+-- The index is ordered by day first. That differs from the order of numbers only between adjacent days, because end of day
+-- books on one while the next is open. So a page in index order can lack entries only of its first day and of the day before.
+CREATE FUNCTION latest_entries(of_account text, through_day date, below_entry bigint, page_size bigint)
+    RETURNS SETOF entries LANGUAGE sql STABLE AS $$
+    WITH candidates AS NOT MATERIALIZED (
+        SELECT * FROM public.entries WHERE account = of_account AND entry < below_entry
+    ), page AS (
+        SELECT * FROM candidates WHERE booking_day <= through_day ORDER BY booking_day DESC, entry DESC LIMIT page_size
+    )
+    SELECT * FROM page
+    UNION
+    SELECT overlap.* FROM (VALUES (0), (1)) AS back (days), LATERAL (
+        SELECT * FROM candidates WHERE booking_day <= (SELECT min(booking_day) FROM page) - days
+        ORDER BY booking_day DESC, entry DESC LIMIT page_size
+    ) AS overlap
+    ORDER BY entry DESC LIMIT page_size
+$$;
 
 CREATE TABLE business_day (
     only_row boolean PRIMARY KEY DEFAULT true CHECK (only_row),
@@ -85,39 +110,15 @@ CREATE TRIGGER business_day_requires_closing BEFORE UPDATE OF day ON business_da
     FOR EACH ROW WHEN (OLD.closing IS NOT NULL)
     EXECUTE FUNCTION reject_change('close the previous day before the next cut-off');
 
--- Creates a day's partition if it is missing. Attaching a separate table does not block postings.
-CREATE FUNCTION create_entries_partition(target date) RETURNS void LANGUAGE plpgsql AS $$
-DECLARE
-    part text := 'entries_' || to_char(target, 'YYYYMMDD');
-BEGIN
-    IF to_regclass(part) IS NOT NULL THEN
-        RETURN;
-    END IF;
-    PERFORM pg_advisory_xact_lock(1684826988, 1);
-    IF to_regclass(part) IS NOT NULL THEN
-        RETURN;
-    END IF;
-    EXECUTE format('CREATE TABLE %I (LIKE entries INCLUDING CONSTRAINTS)', part);
-    EXECUTE format('ALTER TABLE entries ATTACH PARTITION %I FOR VALUES FROM (%L) TO (%L)', part, target, target + 1);
-    -- Statement triggers of the parent do not fire for direct changes to a partition.
-    EXECUTE format('CREATE TRIGGER no_direct_change BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON %I
-        FOR EACH STATEMENT EXECUTE FUNCTION reject_change(''insert through the parent table'')', part);
-END
-$$;
-
--- Waits for transactions that book on the previous day, then creates partitions a week ahead.
+-- Waits for transactions that book on the previous day.
 CREATE FUNCTION open_business_day() RETURNS trigger LANGUAGE plpgsql AS $$
 BEGIN
     PERFORM pg_advisory_xact_lock(1684826988, 2);
-    PERFORM create_entries_partition(NEW.day + ahead) FROM generate_series(0, 7) AS ahead;
     RETURN NEW;
 END
 $$;
 CREATE TRIGGER open_business_day BEFORE INSERT OR UPDATE OF day ON business_day
     FOR EACH ROW EXECUTE FUNCTION open_business_day();
--- A subscriber creates each day's partition itself, because schema changes are not replicated.
-ALTER FUNCTION open_business_day SET search_path = public;
-ALTER TABLE business_day ENABLE ALWAYS TRIGGER open_business_day;
 
 -- Returns the open day and holds it open until the transaction ends.
 CREATE FUNCTION booking_day() RETURNS date LANGUAGE plpgsql AS $$
@@ -128,7 +129,6 @@ BEGIN
     -- Assign the transaction ID before any entry number: the visibility barrier relies on this order.
     PERFORM pg_current_xact_id();
     SELECT day INTO STRICT open FROM business_day;
-    PERFORM create_entries_partition(open);
     RETURN open;
 END
 $$;

@@ -136,6 +136,7 @@ CREATE TABLE recalls (
     CHECK ((state = 'rejected') = (reason IS NOT NULL))
 );
 CREATE INDEX recalls_by_posting ON recalls (posting, recall);
+CREATE INDEX recalls_pending ON recalls (posting) WHERE state = 'pending';
 CREATE UNIQUE INDEX recalls_once ON recalls (posting) WHERE state <> 'rejected';
 
 -- Funds that could not be credited to their account.

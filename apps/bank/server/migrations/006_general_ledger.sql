@@ -7,6 +7,7 @@ CREATE TABLE closed_days (
     closed_at timestamptz NOT NULL DEFAULT now(),
     event bigint NOT NULL UNIQUE DEFAULT nextval('entry_number')
 );
+CREATE INDEX closed_days_by_time ON closed_days (closed_at, day);
 CREATE TRIGGER closed_days_append_only BEFORE UPDATE OR DELETE OR TRUNCATE ON closed_days
     FOR EACH STATEMENT EXECUTE FUNCTION reject_change('a closed day cannot be reopened');
 
@@ -22,13 +23,13 @@ $$;
 CREATE TRIGGER entries_require_open_day AFTER INSERT ON entries
     REFERENCING NEW TABLE AS added FOR EACH STATEMENT EXECUTE FUNCTION reject_closed_days();
 
--- Turnover of each closed day, including interbranch and intermember balances.
+-- Cumulative turnover through each closed day, including interbranch and intermember balances.
 CREATE TABLE turnovers (
     day date NOT NULL REFERENCES closed_days,
     gl text COLLATE "C" NOT NULL,
     currency text COLLATE "C" NOT NULL,
-    debits_minor bigint NOT NULL CHECK (debits_minor >= 0),
-    credits_minor bigint NOT NULL CHECK (credits_minor >= 0),
+    debits_minor numeric NOT NULL CHECK (debits_minor >= 0),
+    credits_minor numeric NOT NULL CHECK (credits_minor >= 0),
     PRIMARY KEY (day, gl, currency)
 );
 CREATE TRIGGER turnovers_append_only BEFORE UPDATE OR DELETE OR TRUNCATE ON turnovers

@@ -119,11 +119,11 @@ BEGIN
             WHERE entry > pending.examined_entry AND entry <= through AND entry = first_entry
                 AND NOT coalesce(account_slot(postings.account) <@ pending.kept, kind IN ('voucher', 'reversal'))
                 AND NOT EXISTS (
-                    SELECT FROM entries AS leg WHERE leg.entry BETWEEN first_entry AND last_entry
-                        AND leg.booking_day = postings.booking_day AND account_slot(leg.account) <@ pending.kept));
+                    SELECT FROM entries_between(first_entry, last_entry) AS leg
+                    WHERE leg.booking_day = postings.booking_day AND account_slot(leg.account) <@ pending.kept));
         WITH deleted AS (DELETE FROM postings WHERE posting = ANY (foreign_postings) RETURNING *)
-        DELETE FROM entries USING deleted
-        WHERE entry BETWEEN first_entry AND last_entry AND entries.booking_day = deleted.booking_day AND entries.posting = deleted.posting;
+        DELETE FROM entries WHERE entry = ANY (ARRAY(
+            SELECT entry FROM deleted, entries_between(first_entry, last_entry) AS leg WHERE leg.posting = deleted.posting));
         DELETE FROM exchanges WHERE posting = ANY (foreign_postings);
         DELETE FROM payments_in WHERE posting = ANY (foreign_postings);
         DELETE FROM payments_out WHERE posting = ANY (foreign_postings);

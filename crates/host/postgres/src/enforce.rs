@@ -14,15 +14,15 @@ use crate::sql::{Session, UNLOGGED_STATEMENTS, field, flag, identifier, literal}
 ///
 /// Some commands queue for an exclusive lock before PostgreSQL checks privileges, which blocks every later reader of the
 /// fence or of a system catalog (OID below 16384). And when the shared lock table is full, no transaction can write: once
-/// its nominal size is exceeded, the sessions with more than their share are selected.
+/// its nominal size is exceeded, the largest holders are selected until the rest fits. A session within its share never is.
 const BLOCKERS: &str = "SELECT pid FROM (
-        SELECT pid, count(*) AS held, sum(count(*)) OVER () AS total, bool_or(locktype = 'relation'
+        SELECT pid, count(*) AS held, sum(count(*)) OVER (ORDER BY count(*), pid) AS with_smaller, bool_or(locktype = 'relation'
             AND mode IN ('ShareLock', 'ShareRowExclusiveLock', 'ExclusiveLock', 'AccessExclusiveLock')
             AND (relation < 16384 OR relation IN
                 (to_regclass('dujiang.fence'), to_regclass('dujiang.slots'), to_regclass('dujiang.probe'), to_regclass('dujiang.sync_sets')))) AS blocks
         FROM pg_lock_status() WHERE NOT fastpath GROUP BY pid
     ) AS locks JOIN pg_stat_get_activity(NULL) USING (pid), CAST(current_setting('max_locks_per_transaction') AS int) AS share
-    WHERE (blocks OR held > share AND total > share * current_setting('max_connections')::int)";
+    WHERE (blocks OR held > share AND with_smaller > share * current_setting('max_connections')::int)";
 
 impl Replica {
     /// Detects, records and reverts overrides in the configuration files and, on a primary, in the catalogs.

@@ -8,18 +8,21 @@ use tokio::time::timeout;
 use crate::config;
 use crate::error::PostgresError;
 use crate::replica::{Replica, StatsSession};
-use crate::sql::{IS_PLAIN, NO_EXCLUSION, Session, field, identifier, literal};
+use crate::sql::{NO_EXCLUSION, Session, field, identifier, literal};
 
 /// Statistics are reported as unknown instead of waiting, for example for a migration's locks.
 const COUNT_TIMEOUT: Duration = Duration::from_secs(1);
 const SESSION_SETTINGS: &str = "SET lock_timeout = '200ms'";
 
-/// The counter column that the application declares. Only a `bigint` column of a plain or partitioned table
-/// is accepted.
+/// The counter column that the application declares. Only an indexed `bigint` column of a plain table is accepted,
+/// so that its maximum is one lookup. Of a partitioned table, every partition would be planned and locked.
 const COUNTER_COLUMN: &str = "SELECT relname, attname FROM pg_catalog.pg_class AS r \
      JOIN pg_catalog.pg_attribute ON attrelid = r.oid AND atttypid = 'pg_catalog.int8'::regtype \
      WHERE r.relnamespace = 'public'::regnamespace AND (relname, attname) = (SELECT \
-     relation, column_name FROM public.dujiang_transaction_counter LIMIT 1) AND ";
+     relation, column_name FROM public.dujiang_transaction_counter LIMIT 1) \
+     AND r.relkind = 'r' AND NOT r.relhassubclass AND EXISTS (SELECT FROM pg_catalog.pg_index \
+     WHERE indrelid = r.oid AND indkey[0] = attnum AND indisvalid AND indpred IS NULL \
+     AND pg_catalog.pg_index_column_has_property(indexrelid, 1, 'orderable'))";
 const DECLARED: &str = "SELECT 1 FROM pg_catalog.pg_class WHERE relname = 'dujiang_transaction_counter' AND relkind = 'r' \
      AND relnamespace = 'public'::regnamespace";
 const INCREMENT: &str = "SELECT greatest(increment, 1) FROM public.dujiang_transaction_counter LIMIT 1";
@@ -97,14 +100,8 @@ async fn counter_query(session: &Session) -> Result<Option<(String, u64)>, Postg
     if session.rows("find the counter declaration", DECLARED).await?.is_empty() {
         return Ok(None);
     }
-    let rows = session
-        .application_rows(
-            COUNT_TIMEOUT,
-            "read the counter declaration",
-            2,
-            &format!("{COUNTER_COLUMN}{IS_PLAIN}"),
-        )
-        .await?;
+    let rows =
+        session.application_rows(COUNT_TIMEOUT, "read the counter declaration", 2, COUNTER_COLUMN).await?;
     let Some(row) = rows.first() else { return Ok(None) };
     let (Some(relation), Some(column)) = (field::<String>(row, 0), field::<String>(row, 1)) else {
         return Ok(None);

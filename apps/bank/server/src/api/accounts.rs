@@ -29,11 +29,14 @@ const PAGE_DEFAULT: u16 = 50;
 const PAGE_MAX: u16 = 500;
 
 const FIND: &str = "SELECT account, customer, currency, product, product_version, state, limit_minor, balance_minor FROM accounts WHERE account = $1";
+/// An entry is booked at most one day after any entry with a higher number.
 const ENTRIES: &str = "
     SELECT entry, posting, kind, entries.amount_minor, entries.currency, balance_after, text,
         (extract(epoch FROM postings.created_at) * 1000000)::bigint AS created_us
-    FROM entries JOIN postings USING (posting)
-    WHERE entries.account = $1 AND entry < $2 ORDER BY entry DESC LIMIT $3";
+    FROM (SELECT booking_day + 1 AS last_day FROM entries WHERE entry < $2 ORDER BY entry DESC LIMIT 1) AS bound,
+        latest_entries($1, last_day, $2, $3) AS entries,
+        LATERAL (SELECT kind, text, created_at FROM postings WHERE posting = entries.posting OFFSET 0) AS postings
+    ORDER BY entry DESC";
 
 /// Opens an account. An overdraft or a cohort also requires the scope `credit:write`.
 #[utoipa::path(

@@ -13,13 +13,21 @@ use super::access::Access;
 use crate::common::input;
 use crate::ledger::opening_balance::{account_currency, opening_balance};
 
-/// Prunes partitions: an entry made by `$2` belongs to the day closed next or the day after it. The extra
-/// minute exceeds any transaction's duration.
+/// An entry made by `$2` belongs at the latest to the day closed next or the day after it. The extra minute exceeds
+/// any transaction's duration. End of day may have booked on the previous day after the last day's last entry.
 const AT: &str = "
-    SELECT balance_after AS minor FROM entries JOIN postings USING (posting)
-    WHERE entries.account = $1 AND postings.created_at <= $2 AND entries.booking_day <= (
-        SELECT coalesce(min(day) + 1, 'infinity') FROM closed_days WHERE closed_at > $2::timestamptz + interval '1 minute')
-    ORDER BY entry DESC LIMIT 1";
+    WITH made AS NOT MATERIALIZED (
+        SELECT entry, booking_day, balance_after FROM entries
+        WHERE account = $1 AND (SELECT created_at FROM postings WHERE posting = entries.posting) <= $2::timestamptz
+    ), last_day AS (
+        SELECT * FROM made WHERE booking_day <= coalesce((
+            SELECT day + 1 FROM closed_days WHERE closed_at > $2 + interval '1 minute' ORDER BY closed_at, day LIMIT 1
+        ), 'infinity')
+        ORDER BY booking_day DESC, entry DESC LIMIT 1
+    ), previous_day AS (
+        SELECT * FROM made WHERE booking_day < (SELECT booking_day FROM last_day) ORDER BY booking_day DESC, entry DESC LIMIT 1
+    )
+    SELECT balance_after AS minor FROM (TABLE last_day UNION ALL TABLE previous_day) AS both_days ORDER BY entry DESC LIMIT 1";
 /// The difference between the value-dated and booked balances. Value dates are at most 31 days ahead.
 const SHIFTED: &str = "
     SELECT (coalesce((

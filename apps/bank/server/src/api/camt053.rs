@@ -17,10 +17,11 @@ use super::access::Access;
 use super::state::ApiState;
 use super::xml::Xml;
 use crate::clearing::iso20022::{message_header, party};
-use crate::common::errors::account_not_found;
+use crate::common::errors::{account_not_found, internal_error};
 use crate::common::input;
 use crate::common::rows::currency_of;
 use crate::ledger::details::PaymentDetails;
+use crate::ledger::opening_balance::opening_balance;
 use crate::ledger::posting::PostingKind;
 use crate::operations::payments::status::reason;
 
@@ -28,18 +29,10 @@ use crate::operations::payments::status::reason;
 const ENTRIES_MAX: i64 = 20_000;
 
 const CLOSED: &str = "SELECT FROM closed_days WHERE day = $1";
-/// Derives the day's balances from the current one. Running balances are unsuitable, because two days'
-/// entries interleave during end-of-day processing.
-const ACCOUNT: &str = "
-    SELECT currency, opened_on, customers.name,
-        balance_minor - coalesce(since_opening, 0) AS opening_minor,
-        balance_minor - coalesce(since_closing, 0) AS closing_minor
-    FROM accounts JOIN customers USING (customer), (
-        SELECT sum(amount_minor)::bigint AS since_opening,
-            sum(amount_minor) FILTER (WHERE booking_day > $2)::bigint AS since_closing
-        FROM entries WHERE account = $1 AND booking_day >= $2) AS later
-    WHERE account = $1";
+const ACCOUNT: &str =
+    "SELECT currency, opened_on, name FROM accounts JOIN customers USING (customer) WHERE account = $1";
 /// Entries with their payment, which for a return is the returned one, its parties and exchange rates.
+/// With an equality on the day, a scan of the whole primary key would satisfy the order too.
 const ENTRIES: &str = "
     SELECT entries.amount_minor, entries.value_day, booked.posting, booked.kind, booked.reverses IS NOT NULL AS is_reversal,
         payment.text, payment.details, payment.account, payment.to_account, payment.reason,
@@ -56,7 +49,7 @@ const ENTRIES: &str = "
             ON payment.posting = CASE WHEN booked.kind IN ('transit_return', 'payment_return') THEN booked.reverses ELSE booked.posting END
         LEFT JOIN payments_out ON payments_out.posting = payment.posting LEFT JOIN payments_in ON payments_in.posting = payment.posting
         LEFT JOIN exchanges ON exchanges.posting = payment.posting
-    WHERE entries.account = $1 AND entries.booking_day = $2 ORDER BY entry LIMIT $3";
+    WHERE entries.account = $1 AND entries.booking_day BETWEEN $2 AND $2 ORDER BY entries.booking_day, entry LIMIT $3";
 
 struct GetStatement {
     account: AccountNumber,
@@ -70,7 +63,7 @@ impl TransactionBody for GetStatement {
         let limit = ENTRIES_MAX + 1;
         let calls = [
             BoundStatement::new(CLOSED, &[&self.day]),
-            BoundStatement::new(ACCOUNT, &[&number, &self.day]),
+            BoundStatement::new(ACCOUNT, &[&number]),
             BoundStatement::new(ENTRIES, &[&number, &self.day, &limit]),
         ];
         let [closed, account, entries] = tx.batch(&calls).await?;
@@ -83,21 +76,22 @@ impl TransactionBody for GetStatement {
             let detail = format!("the day has more than {ENTRIES_MAX} entries; use the paginated statement");
             return Err(Failure::rejected(Code::Rejected, detail));
         }
-        self.statement(account, &entries)
+
+        let opening_minor = opening_balance(tx, self.account, self.day).await?;
+        self.statement(account, opening_minor, &entries)
     }
 }
 
 impl GetStatement {
-    fn statement(&self, account: &Row, entries: &[Row]) -> Result<Statement, Failure> {
+    fn statement(&self, account: &Row, opening_minor: i64, entries: &[Row]) -> Result<Statement, Failure> {
         let currency = currency_of(account)?;
         let entries = entries.iter().map(|row| self.entry(row, currency));
         let entries = entries.collect::<Result<Vec<_>, Failure>>()?;
-        let balance = |column| {
-            Ok::<_, Failure>(Balance {
-                amount: Money::new(account.try_get(column)?, currency),
-                day: self.day,
-            })
-        };
+
+        let opening = Money::new(opening_minor, currency);
+        let amounts = std::iter::once(opening).chain(entries.iter().map(|entry| entry.amount));
+        let closing = Money::checked_sum(currency, amounts).map_err(|error| internal_error(&error))?;
+
         Ok(Statement {
             // Deterministic, so the same statement always has the same ID.
             id: format!("{}-{}", self.account, self.day.strftime("%Y%m%d")),
@@ -107,8 +101,8 @@ impl GetStatement {
             account: Account { currency: Some(currency), ..Account::proprietary(self.account.to_string()) },
             owner: Some(party(account.try_get("name")?)),
             servicer: None,
-            opening: balance("opening_minor")?,
-            closing: balance("closing_minor")?,
+            opening: Balance { amount: opening, day: self.day },
+            closing: Balance { amount: closing, day: self.day },
             entries,
         })
     }

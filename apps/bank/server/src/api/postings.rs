@@ -30,9 +30,8 @@ const FIND: &str = "
     WHERE posting = $1 AND EXISTS (SELECT FROM entries WHERE entry BETWEEN first_entry AND last_entry
         AND entries.booking_day = postings.booking_day AND entries.posting = $1 AND entries.account = $2)";
 const ENTRIES: &str = "
-    SELECT entries.account, entries.amount_minor, entries.currency FROM postings JOIN entries
-        ON entry BETWEEN first_entry AND last_entry AND entries.booking_day = postings.booking_day
-            AND entries.posting = postings.posting
+    SELECT entries.account, entries.amount_minor, entries.currency
+    FROM postings JOIN entries_between(first_entry, last_entry) AS entries USING (posting)
     WHERE postings.posting = $1 ORDER BY entry";
 
 /// A posting.

@@ -103,7 +103,7 @@ impl TransactionBody for GetTrialBalance {
             let mut now = TrialBalance::default();
             for day in days.unclosed() {
                 now.merge(&aggregated_turnover(tx, day).await?);
-                for part in chunks(unaggregated_range(tx, day).await?) {
+                for part in chunks(unaggregated_range(tx).await?) {
                     now.merge(&sum_entries(tx, day, part).await?);
                 }
             }

@@ -92,9 +92,11 @@ pub const AUDIT_SNAPSHOT_QUERIES: [&str; 13] = [
     "SELECT name, greatest(first_day, received_on + (received_on > min(received_on) OVER (PARTITION BY name))::integer) AS since, rate
     FROM announced_rates ORDER BY name, first_day",
     "SELECT day, last_entry FROM closed_days ORDER BY day",
-    "SELECT gl, currency, sum(debits_minor)::bigint AS debits, sum(credits_minor)::bigint AS credits
-    FROM turnovers GROUP BY gl, currency",
-    entries!("AND entries.booking_day > coalesce((SELECT max(day) FROM closed_days), '-infinity')"),
+    "SELECT gl, currency, debits_minor::bigint AS debits, credits_minor::bigint AS credits
+    FROM turnovers WHERE day = (SELECT max(day) FROM turnovers)",
+    // The first unclosed day opened after the last day but one was closed.
+    entries!("AND entry > coalesce((SELECT last_entry FROM closed_days ORDER BY day DESC OFFSET 1 LIMIT 1), 0)
+        AND entries.booking_day > coalesce((SELECT max(day) FROM closed_days), '-infinity')"),
     "SELECT name, greatest(first_day, received_on + 1) AS since, document FROM announced_tables ORDER BY name, first_day",
     "SELECT currency, since, buying, selling FROM exchange_rates ORDER BY currency, since",
     "SELECT posting::text AS posting, created_at, bought_at, sold_at FROM exchanges JOIN postings USING (posting)

@@ -65,14 +65,9 @@ struct NextChunk(i64);
 impl TransactionBody for NextChunk {
     type Output = Option<RangeInclusive<i64>>;
     async fn run(&self, tx: &Transaction) -> Result<Self::Output, Failure> {
-        for day in Days::read(tx).await?.unclosed() {
-            let (first, last) = unaggregated_range(tx, day).await?.into_inner();
-            let end = first.saturating_add(self.0 - 1);
-            if end <= last {
-                return Ok(Some(first..=end));
-            }
-        }
-        Ok(None)
+        let (first, last) = unaggregated_range(tx).await?.into_inner();
+        let end = first.saturating_add(self.0 - 1);
+        Ok((end <= last).then_some(first..=end))
     }
 }
 

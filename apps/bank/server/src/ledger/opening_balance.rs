@@ -13,8 +13,7 @@ use crate::common::rows::currency_of;
 const CURRENCY: &str = "SELECT currency FROM accounts WHERE account = $1";
 const BEFORE: &str = "
     WITH last AS MATERIALIZED (
-        SELECT entry, balance_after FROM entries WHERE account = $1 AND booking_day < $2::date
-        ORDER BY entry DESC LIMIT 1
+        SELECT entry, balance_after FROM latest_entries($1, $2::date - 1, 9223372036854775807, 1)
     )
     SELECT (balance_after - coalesce((
         SELECT sum(amount_minor) FROM entries

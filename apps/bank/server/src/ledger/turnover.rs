@@ -22,7 +22,7 @@ const CHUNK_SIZE: i64 = 200_000;
 
 const NUMBERS: &str = "
     SELECT aggregated_through + 1 AS first,
-        (SELECT coalesce(max(entry), 0) FROM entries WHERE booking_day = $1::date) AS last
+        (SELECT coalesce(max(entry), 0) FROM entries) AS last
     FROM business_day";
 
 /// Inserts the debit and credit sums into a query.
@@ -39,12 +39,12 @@ macro_rules! sums {
 
 const BY_GL_KEY: &str = sums!(
     "SELECT coalesce(gl, default_gl) AS gl, currency,",
-    "FROM entries WHERE booking_day = $1::date AND entry BETWEEN $2 AND $3 GROUP BY 1, 2"
+    "FROM entries_between($2, $3) WHERE booking_day = $1::date GROUP BY 1, 2"
 );
 /// Customer entries without a stored GL key.
 const ACCOUNTS: &str = sums!(
     "WITH moved AS MATERIALIZED (SELECT account, currency,",
-    "FROM entries WHERE booking_day = $1::date AND entry BETWEEN $2 AND $3 AND coalesce(gl, default_gl) IS NULL AND account < 'a'
+    "FROM entries_between($2, $3) WHERE booking_day = $1::date AND coalesce(gl, default_gl) IS NULL AND account < 'a'
         GROUP BY account, currency)
     SELECT member, branch, product, moved.currency, sum(debits)::bigint AS debits, sum(credits)::bigint AS credits
     FROM moved JOIN accounts USING (account) GROUP BY member, branch, product, moved.currency"
@@ -52,24 +52,24 @@ const ACCOUNTS: &str = sums!(
 /// Internal entries without a stored GL key, with the ordering account's branch.
 const INTERNAL: &str = sums!(
     "SELECT house.account AS word, member, branch, house.currency,",
-    "FROM entries AS house
+    "FROM entries_between($2, $3) AS house
         CROSS JOIN LATERAL (SELECT account AS ordering_account FROM postings WHERE posting = house.posting OFFSET 0) AS ordered
         LEFT JOIN accounts ON accounts.account = ordering_account
-    WHERE house.booking_day = $1::date AND entry BETWEEN $2 AND $3 AND coalesce(gl, default_gl) IS NULL AND house.account >= 'a'
+    WHERE house.booking_day = $1::date AND coalesce(gl, default_gl) IS NULL AND house.account >= 'a'
     GROUP BY house.account, member, branch, house.currency"
 );
 /// Cumulative turnover of closed days through `$1`.
 const CLOSED: &str = "
-    SELECT gl, currency, sum(debits_minor)::bigint AS debits, sum(credits_minor)::bigint AS credits
-    FROM turnovers WHERE day <= $1::date GROUP BY gl, currency";
+    SELECT gl, currency, debits_minor::bigint AS debits, credits_minor::bigint AS credits
+    FROM turnovers WHERE day = (SELECT max(day) FROM turnovers WHERE day <= $1::date)";
 /// The last closed day and the open day. A day between them is being closed.
 const DAYS: &str = "SELECT (SELECT max(day) FROM closed_days) AS closed, day AS open FROM business_day";
 const AGGREGATES: &str = "
     SELECT gl, currency, debits_minor AS debits, credits_minor AS credits FROM gl_aggregates WHERE day = $1::date";
 
-/// The entry numbers of a day that the aggregates do not cover.
-pub(crate) async fn unaggregated_range(tx: &Transaction, day: Date) -> Result<RangeInclusive<i64>, Failure> {
-    let row = tx.query_one(NUMBERS, &[&day]).await?;
+/// The entry numbers that the aggregates do not cover.
+pub(crate) async fn unaggregated_range(tx: &Transaction) -> Result<RangeInclusive<i64>, Failure> {
+    let row = tx.query_one(NUMBERS, &[]).await?;
     Ok(row.try_get("first")?..=row.try_get("last")?)
 }
 

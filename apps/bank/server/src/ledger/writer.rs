@@ -97,7 +97,7 @@ pub(crate) struct NewPosting {
     pub(crate) peer: Option<Uuid>,
     /// The posting that this one reverses.
     pub(crate) reverses: Option<Uuid>,
-    /// Booking date, if not the open day. Its partition must exist.
+    /// Booking date, if not the open day.
     pub(crate) booking_day: Option<Date>,
     /// Value date, if it differs from the booking day.
     pub(crate) value_day: Option<Date>,

@@ -41,9 +41,8 @@ macro_rules! vouchers {
 pub(crate) const FIND: &str = vouchers!("");
 const LOCK: &str = vouchers!(" FOR NO KEY UPDATE");
 const ENTRIES: &str = "
-    SELECT gl, entries.amount_minor, entries.currency FROM postings JOIN entries
-        ON entry BETWEEN first_entry AND last_entry AND entries.booking_day = postings.booking_day
-            AND entries.posting = postings.posting
+    SELECT gl, entries.amount_minor, entries.currency
+    FROM postings JOIN entries_between(first_entry, last_entry) AS entries USING (posting)
     WHERE postings.posting = $1 ORDER BY entry";
 
 /// Debit or credit.

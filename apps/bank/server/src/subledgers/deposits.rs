@@ -31,7 +31,7 @@ use crate::common::rows::{currency_of, parse_account_number};
 /// entries. Both change atomically, so one snapshot suffices and no lock is needed.
 ///
 /// Every subquery is bounded by the slice, because tables may have grown a thousandfold since the plan was
-/// cached.
+/// cached. Entries are looked up per account, because a range of accounts would span their whole history.
 const ROWS: &str = "
     WITH slice AS MATERIALIZED (
         SELECT account, currency, balance_minor, member, branch, product, product_version, cohort, opened_on, imported_interest_minor
@@ -40,8 +40,9 @@ const ROWS: &str = "
         ORDER BY account LIMIT $4
     ), later AS MATERIALIZED (
         SELECT account, sum(amount_minor) AS minor FROM (
-            SELECT account, amount_minor FROM entries
-            WHERE booking_day > $3::date AND account > $1 AND account <= (SELECT max(account) FROM slice)
+            SELECT account, amount_minor FROM slice, LATERAL (
+                SELECT amount_minor FROM entries WHERE account = slice.account AND booking_day > $3::date OFFSET 0
+            ) AS booked
             UNION ALL
             SELECT account, amount_minor FROM entries
             WHERE value_day > booking_day AND value_day > $3::date
@@ -71,20 +72,18 @@ const MOVEMENTS: &str = "
     WHERE entries.account = ANY($1) AND entries.booking_day <= $2::date
         AND NOT (postings.account = entries.account AND kind IN ('interest', 'interest_tax'))
     ORDER BY entry";
-/// Skips accounts already processed for day `$14`. Accounts are sorted by number. Entries without an explicit
+/// Skips accounts already processed for day `$14`. Entries without an explicit
 /// GL key are customer activity; only the others need a posting lookup.
 const UPDATE: &str = "
-    WITH moved AS MATERIALIZED (
-        SELECT DISTINCT account FROM entries
-        WHERE booking_day = $14::date AND account BETWEEN ($2::text[])[1] AND ($2::text[])[cardinality($2::text[])]
-            AND (gl IS NULL OR is_customer_activity((SELECT kind FROM postings WHERE postings.posting = entries.posting)))
-    )
     UPDATE deposit_state SET until = $1::date, period = new.period, exact_minor = new.exact_minor,
         exact_atoms = new.exact_atoms, balance_days = new.balance_days::numeric[],
         settled_interest_minor = new.interest, settled_tax_minor = new.tax, booked_minor = new.booked,
         overdraft_minor = owed, overdraft_atoms = owed_atoms, settled_overdraft_minor = charged, booked_overdraft_minor = owed_booked,
-        last_activity_on = CASE WHEN last_activity_on IS NOT NULL AND new.account IN (SELECT account FROM moved) THEN $14::date
-            ELSE last_activity_on END
+        last_activity_on = CASE WHEN last_activity_on IS NOT NULL AND EXISTS (
+            SELECT FROM entries WHERE entries.account = new.account AND booking_day = $14::date
+                AND (gl IS NULL OR is_customer_activity((SELECT kind FROM postings WHERE postings.posting = entries.posting)))
+            OFFSET 0
+        ) THEN $14::date ELSE last_activity_on END
     FROM unnest($2::text[], $3::date[], $4::bigint[], $5::bigint[], $6::text[], $7::bigint[], $8::bigint[], $9::bigint[],
         $10::bigint[], $11::bigint[], $12::bigint[], $13::bigint[])
         AS new (account, period, exact_minor, exact_atoms, balance_days, interest, tax, booked, owed, owed_atoms, charged, owed_booked)

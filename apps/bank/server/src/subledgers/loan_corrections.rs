@@ -32,9 +32,9 @@ const REPAYMENTS: &str = "
         coalesce(sum(entries.amount_minor) FILTER (WHERE gl LIKE '%/113202'), 0)::bigint AS penalty,
         coalesce(sum(entries.amount_minor) FILTER (WHERE gl LIKE '%/113201'), 0)::bigint AS interest,
         coalesce(sum(entries.amount_minor) FILTER (WHERE entries.account = $1), 0)::bigint AS principal
-    FROM postings JOIN entries
-        ON entry BETWEEN first_entry AND last_entry AND entries.booking_day = postings.booking_day AND entries.posting = postings.posting
-    WHERE postings.posting IN (SELECT posting FROM entries WHERE account = $2)
+    FROM postings JOIN entries_between(first_entry, last_entry) AS entries USING (posting)
+    WHERE postings.posting = ANY(ARRAY(
+            SELECT posting FROM entries WHERE account = $2 AND booking_day >= (SELECT opened_on FROM accounts WHERE account = $1)))
         AND kind = 'repayment' AND state = 'completed' AND postings.account = $1
     GROUP BY postings.posting ORDER BY 2, 1";
 /// A prepayment is an instalment without days, or one that is due off the monthly cycle.
@@ -47,7 +47,7 @@ const IS_PREPAID_ON: &str = "
 const REVERSE: &str = "
     WITH original AS (UPDATE postings SET state = 'reversed' WHERE posting = $1 AND state = 'completed' RETURNING *)
     SELECT original.amount_minor AS total, original.value_day, entries.account, entries.amount_minor, entries.currency, gl
-    FROM original JOIN entries USING (posting, booking_day) WHERE entry BETWEEN first_entry AND last_entry ORDER BY entry";
+    FROM original JOIN entries_between(first_entry, last_entry) AS entries USING (posting) ORDER BY entry";
 const CLOSE: &str = "UPDATE accounts SET state = 'closed' WHERE account = $1";
 
 fn not_reversible(detail: &str) -> Failure {

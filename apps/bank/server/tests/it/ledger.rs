@@ -53,11 +53,6 @@ async fn schema_enforces_double_entry() {
     admin.batch_execute(&valid).await.unwrap();
     let entries = "INSERT INTO entries (entry, posting, booking_day, account, amount_minor, currency, balance_after, value_day)";
     let day = "(SELECT day FROM business_day)";
-    let partition: String = admin
-        .query_one("SELECT 'entries_' || to_char(day, 'YYYYMMDD') FROM business_day", &[])
-        .await
-        .unwrap()
-        .get(0);
     let cases = [
         // Sums to five.
         fresh("(0, 'cash', -5, 'CNY', NULL), (1, 'cash', 10, 'CNY', NULL)"),
@@ -90,10 +85,6 @@ async fn schema_enforces_double_entry() {
         fresh("(0, 'cash', -5, 'CNY', NULL), (1, '000000000000000000', 5, 'CNY', 5)"),
         // Below the limit.
         fresh(&format!("(0, 'cash', 96, 'CNY', NULL), (1, '{a}', -96, 'CNY', -1)")),
-        // Bypass the checks by writing to the partition.
-        valid.replace("INSERT INTO entries", &format!("INSERT INTO {partition}")),
-        format!("UPDATE {partition} SET amount_minor = 1"),
-        format!("TRUNCATE {partition}"),
         "UPDATE entries SET amount_minor = 1".to_owned(),
         "DELETE FROM entries".to_owned(),
         "TRUNCATE entries".to_owned(),
@@ -114,7 +105,7 @@ async fn schema_enforces_double_entry() {
 }
 
 #[tokio::test]
-async fn posts_on_open_day_even_without_partition() {
+async fn posts_on_open_day() {
     let world = World::new(1).await;
     let (a, b) = (world.account(0, 100, 0).await, world.account(0, 0, 0).await);
     let admin = world.units[0].postgres.admin().await;
@@ -126,13 +117,7 @@ async fn posts_on_open_day_even_without_partition() {
     assert_eq!(booked("today").await, 0);
     admin.batch_execute("UPDATE business_day SET day = day + 1").await.unwrap();
     assert_eq!(booked("tomorrow").await, 0);
-    // A day without its own partition.
-    admin
-        .batch_execute(
-            "ALTER TABLE business_day DISABLE TRIGGER open_business_day; UPDATE business_day SET day = day + 400",
-        )
-        .await
-        .unwrap();
+    admin.batch_execute("UPDATE business_day SET day = day + 400").await.unwrap();
     assert_eq!(booked("far-ahead").await, 0);
     let days = "SELECT count(DISTINCT booking_day) FROM entries";
     assert_eq!(admin.query_one(days, &[]).await.unwrap().get::<_, i64>(0), 3);

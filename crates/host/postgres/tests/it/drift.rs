@@ -246,11 +246,15 @@ async fn survives_lock_and_connection_exhaustion() {
         .await;
     assert_eq!(enforce(a).await, "");
 
+    // This session exceeds its share of the lock table too, but is not what fills it.
+    let bystander = a.connect().await.unwrap();
+    run(&bystander, &["SELECT count(pg_advisory_lock(-n)) FROM generate_series(1, 500) AS n"]).await;
     let exhaust = "SELECT count(pg_advisory_lock(n)) FROM generate_series(1, 1000000) AS n";
     assert_eq!(sqlstate(app, exhaust).await.unwrap_err(), "53200");
     // The rest of this check may run before the terminated session has released its locks.
     drop(a.replica.enforce_configuration().await);
     crate::support::wait_for("the exit of the session", || app.is_closed()).await;
+    run(&bystander, &["SELECT pg_advisory_unlock_all()"]).await;
     wait_until(admin, "NOT EXISTS (SELECT FROM pg_locks WHERE locktype = 'advisory')").await;
 
     let mut clients = Vec::new();
@@ -269,6 +273,7 @@ async fn survives_lock_and_connection_exhaustion() {
 async fn counter_view_gains_no_privileges() {
     let dir = temp_dir();
     let Pair { a, app, .. } = &Box::pin(pair(dir.path())).await;
+    run(app, &["CREATE INDEX ON t (n)"]).await;
     run(app, &["CREATE TABLE dujiang_transaction_counter AS SELECT name 't' AS relation, name 'n' AS column_name, 1 AS increment"]).await;
     assert_eq!(a.replica.stats().await.transactions, Some(0));
     let trap = "DROP TABLE t;

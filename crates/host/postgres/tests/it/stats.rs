@@ -8,10 +8,11 @@ const DECLARED: &str =
     "CREATE TABLE dujiang_transaction_counter (only_row boolean PRIMARY KEY DEFAULT true, relation name,
         column_name name, increment bigint);
      CREATE SEQUENCE numbers;
-     CREATE TABLE entries (entry bigint DEFAULT nextval('numbers'), day int DEFAULT 2, text text, PRIMARY KEY (entry, day))
-        PARTITION BY LIST (day);
-     CREATE TABLE entries_1 PARTITION OF entries FOR VALUES IN (1);
-     CREATE TABLE entries_2 PARTITION OF entries FOR VALUES IN (2);
+     CREATE TABLE entries (entry bigint DEFAULT nextval('numbers'), day int DEFAULT 2, text text, PRIMARY KEY (entry, day));
+     CREATE TABLE unindexed (entry bigint);
+     CREATE TABLE partitioned (LIKE entries INCLUDING ALL) PARTITION BY LIST (day);
+     CREATE TABLE entries_1 PARTITION OF partitioned FOR VALUES IN (1);
+     CREATE TABLE entries_2 PARTITION OF partitioned FOR VALUES IN (2);
      INSERT INTO dujiang_transaction_counter (relation, column_name, increment) VALUES ('entries', 'entry', 2)";
 
 async fn transactions(node: &Node) -> Option<u64> {
@@ -28,7 +29,11 @@ async fn counts_transactions_on_every_replica() {
     assert_eq!(b.replica.stats().await, counted, "nothing is declared");
     let client = a.connect().await.unwrap();
     client.batch_execute(DECLARED).await.unwrap();
-    assert_eq!(transactions(&a).await, Some(0));
+    // The cost of reading the first two would grow with their age.
+    for (table, expected) in [("partitioned", None), ("unindexed", None), ("entries", Some(0))] {
+        client.execute("UPDATE dujiang_transaction_counter SET relation = $1", &[&table]).await.unwrap();
+        assert_eq!(transactions(&a).await, expected, "{table}");
+    }
     client.batch_execute("INSERT INTO entries (text) SELECT 'x' FROM generate_series(1, 6)").await.unwrap();
     assert_eq!(transactions(&a).await, Some(3));
     assert!(a.replica.stats().await.connections >= Some(1));
@@ -70,6 +75,9 @@ async fn runs_no_application_code() {
         )
         .await
         .unwrap();
+    assert_eq!(transactions(&a).await, Some(0));
+    // The agent keeps its query when the table is replaced.
+    client.batch_execute("DROP TABLE entries; ALTER TABLE partitioned RENAME TO entries").await.unwrap();
     assert_eq!(transactions(&a).await, Some(0));
     let ran = client.query_one("SELECT count(*) FROM ran", &[]).await.unwrap();
     assert_eq!(ran.get::<_, i64>(0), 0);

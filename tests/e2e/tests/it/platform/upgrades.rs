@@ -99,6 +99,17 @@ async fn upgrades_major_version_and_rolls_back() {
         .await
         .unwrap();
 
+    let partitioned = "CREATE TABLE daily (day date PRIMARY KEY) PARTITION BY LIST (day);
+        CREATE FUNCTION add_partition() RETURNS trigger LANGUAGE plpgsql SET search_path = public AS $$ BEGIN
+            EXECUTE format('CREATE TABLE IF NOT EXISTS %I PARTITION OF daily FOR VALUES IN (%L)',
+                'daily_' || to_char(NEW.day, 'YYYYMMDD'), NEW.day);
+            RETURN NEW;
+        END $$;
+        CREATE TRIGGER add_partition BEFORE UPDATE ON business_day
+            FOR EACH ROW WHEN (OLD.day <> NEW.day) EXECUTE FUNCTION add_partition();
+        ALTER TABLE business_day ENABLE ALWAYS TRIGGER add_partition";
+    write(&cluster, "unit-1", partitioned).await.unwrap();
+
     // Version 17 has removed this extension.
     dba.batch_execute("CREATE EXTENSION old_snapshot SCHEMA public").await.unwrap();
     assert!(failure(&cluster, UPGRADE).await.contains("the extension old_snapshot is not installed"));
@@ -132,6 +143,7 @@ async fn upgrades_major_version_and_rolls_back() {
     }
     // Each cut-off creates a partition, also in the unit that follows.
     close_day(&cluster).await;
+    write(&cluster, NEW, "INSERT INTO daily SELECT day FROM business_day").await.unwrap();
     assert_eq!(json_of(&cluster, ROLLBACK).await["status"]["result"]["needs_copy"], false);
     assert_eq!(write(&cluster, "unit-1", insert).await.unwrap(), "3");
     close_day(&cluster).await;

@@ -5,7 +5,6 @@ use std::time::Duration;
 
 use dujiang_api::UnitId;
 use dujiang_sdk::{BoundStatement, Code, Failure, Transaction, TransactionBody, UnitContext};
-use jiff::civil::Date;
 use tokio::time::Instant;
 use tokio_postgres::Row;
 use tokio_postgres::types::ToSql;
@@ -14,29 +13,29 @@ use uuid::Uuid;
 use super::payload::Event;
 use crate::common::visibility_barrier::after_barrier;
 
-/// Retention in business days: outlasts a public holiday, while bounding the partitions scanned.
+/// Retention in business days: outlasts a public holiday.
 const RETENTION_DAYS: i32 = 14;
 /// Polling interval of a long poll.
 const POLL: Duration = Duration::from_millis(50);
 
 /// The highest allocated number, in constant time.
 const LAST: &str = "SELECT last_value AS number FROM entry_number";
-/// The first retained day and the highest expired number.
+/// The highest expired number.
 const RETENTION: &str = "
-    SELECT day - $1::int AS first_day, day AS open,
-        (SELECT coalesce(max(last_entry), 0) FROM closed_days WHERE closed_days.day < business_day.day - $1::int) AS expired
-    FROM business_day";
+    SELECT coalesce((
+        SELECT last_entry FROM closed_days WHERE day < (SELECT day FROM business_day) - $1::int ORDER BY day DESC LIMIT 1
+    ), 0) AS expired";
 const POSTINGS: &str = "
     SELECT entry AS number, posting, kind, postings.account, to_account, postings.amount_minor, postings.currency, text,
         postings.booking_day, postings.value_day, peer_posting, reverses, last_entry,
         (extract(epoch FROM created_at) * 1000000)::bigint AS created_us
     FROM entries JOIN postings USING (posting)
-    WHERE entry > $1 AND entry <= $2 AND entry = first_entry AND entries.booking_day BETWEEN $3 AND $4
-    ORDER BY entry LIMIT $5";
+    WHERE entry > $1 AND entry <= $2 AND entry = first_entry
+    ORDER BY entry LIMIT $3";
 const ENTRIES: &str = "
     SELECT entries.posting, account, amount_minor, currency, balance_after
-    FROM unnest($1::uuid[], $2::bigint[], $3::bigint[], $4::date[]) AS made (posting, first, last, day)
-        JOIN entries ON entry BETWEEN first AND last AND booking_day = day AND entries.posting = made.posting
+    FROM unnest($1::uuid[], $2::bigint[], $3::bigint[]) AS made (posting, first, last)
+        JOIN entries_between(first, last) AS entries USING (posting)
     ORDER BY entry";
 const DAYS: &str = "
     SELECT event AS number, day, (extract(epoch FROM closed_at) * 1000000)::bigint AS created_us
@@ -134,9 +133,8 @@ impl TransactionBody for ReadPage<'_> {
             let detail = format!("events up to {expired} have expired; resume with after={expired}");
             return Err(Failure::rejected(Code::Compacted, detail));
         }
-        let (first, open): (Date, Date) = (retention.try_get("first_day")?, retention.try_get("open")?);
         let (to, limit) = (self.to, self.limit);
-        let postings = tx.query(POSTINGS, &[&after, &to, &first, &open, &limit]).await?;
+        let postings = tx.query(POSTINGS, &[&after, &to, &limit]).await?;
         let mut events = self.postings(tx, &postings).await?;
         let page: [&(dyn ToSql + Sync); 3] = [&after, &to, &limit];
         let others = tx.batch(&SOURCES.map(|(sql, _)| BoundStatement::new(sql, &page))).await?;
@@ -160,8 +158,7 @@ impl ReadPage<'_> {
             rows.iter().map(move |row| row.try_get::<_, i64>(name)).collect::<Result<Vec<_>, _>>()
         };
         let ids = rows.iter().map(|row| row.try_get("posting")).collect::<Result<Vec<Uuid>, _>>()?;
-        let days = rows.iter().map(|row| row.try_get("booking_day")).collect::<Result<Vec<Date>, _>>()?;
-        let entries = tx.query(ENTRIES, &[&ids, &column("number")?, &column("last_entry")?, &days]).await?;
+        let entries = tx.query(ENTRIES, &[&ids, &column("number")?, &column("last_entry")?]).await?;
         let mut of: HashMap<Uuid, Vec<&Row>> = HashMap::with_capacity(rows.len());
         for row in &entries {
             of.entry(row.try_get("posting")?).or_default().push(row);

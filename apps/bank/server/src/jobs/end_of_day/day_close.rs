@@ -20,11 +20,18 @@ use crate::operations::year_end::{self, TurnoverBefore, is_year_end};
 const CLOSE: &str = "
     INSERT INTO closed_days (day, last_entry)
     SELECT (SELECT $1::date FROM pg_advisory_xact_lock_shared(1684826988, 7)),
-        greatest((SELECT max(entry) FROM entries WHERE booking_day = $1::date), max(last_entry), 0)
-    FROM closed_days";
+        coalesce((
+            SELECT entry FROM (SELECT entry, booking_day FROM entries WHERE entry > previous ORDER BY entry DESC OFFSET 0) AS recent
+            WHERE booking_day = $1::date ORDER BY entry DESC LIMIT 1
+        ), previous)
+    FROM coalesce((SELECT last_entry FROM closed_days ORDER BY day DESC LIMIT 1), 0) AS previous";
+/// Adds a day's turnover to the totals of the previous day.
 const INSERT_TURNOVERS: &str = "
     INSERT INTO turnovers (day, gl, currency, debits_minor, credits_minor)
-    SELECT $1::date, * FROM unnest($2::text[], $3::text[], $4::bigint[], $5::bigint[])";
+    SELECT $1::date, gl, currency, sum(debits_minor), sum(credits_minor) FROM (
+        SELECT gl, currency, debits_minor, credits_minor FROM turnovers WHERE day = (SELECT max(day) FROM turnovers)
+        UNION ALL SELECT * FROM unnest($2::text[], $3::text[], $4::bigint[], $5::bigint[])
+    ) AS parts GROUP BY gl, currency";
 const DELETE_AGGREGATES: &str = "DELETE FROM gl_aggregates WHERE day <= $1::date";
 
 /// Closes the day that is being processed and returns it.
@@ -47,7 +54,7 @@ struct ReadAggregates(Date);
 impl TransactionBody for ReadAggregates {
     type Output = (TrialBalance, RangeInclusive<i64>);
     async fn run(&self, tx: &Transaction) -> Result<Self::Output, Failure> {
-        Ok((aggregated_turnover(tx, self.0).await?, unaggregated_range(tx, self.0).await?))
+        Ok((aggregated_turnover(tx, self.0).await?, unaggregated_range(tx).await?))
     }
 }
 

@@ -32,7 +32,7 @@ const RESET_ACTIVITY: &str = "UPDATE deposit_state SET last_activity_on = $2 WHE
 /// The last day with customer activity; interest does not count.
 const LAST_ACTIVITY: &str = "
     SELECT entries.booking_day FROM entries JOIN postings USING (posting)
-    WHERE entries.account = $1 AND is_customer_activity(kind) ORDER BY entry DESC LIMIT 1";
+    WHERE entries.account = $1 AND is_customer_activity(kind) ORDER BY entries.booking_day DESC LIMIT 1";
 const OPENED: &str = "SELECT opened_on FROM accounts WHERE account = $1";
 /// Maximum blocks listed.
 const LIST_MAX: i64 = 100;

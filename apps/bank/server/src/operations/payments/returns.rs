@@ -21,10 +21,10 @@ const ORIGINAL: &str = "
 const REVERSE_FEE: &str = "
     WITH fee AS (
         UPDATE postings SET state = 'reversed' WHERE posting = $1 AND kind = 'fee'
-        RETURNING posting, booking_day, first_entry, last_entry
+        RETURNING posting, first_entry, last_entry
     )
-    SELECT amount_minor, currency, gl FROM fee JOIN entries USING (posting, booking_day)
-    WHERE entry BETWEEN first_entry AND last_entry AND account = $2";
+    SELECT amount_minor, currency, gl FROM fee JOIN entries_between(first_entry, last_entry) AS entries USING (posting)
+    WHERE account = $2";
 
 /// Posts a return. The caller has locked the original posting and updates its state.
 pub(crate) async fn post_return(tx: &Transaction, original: Uuid) -> Result<(), Failure> {
