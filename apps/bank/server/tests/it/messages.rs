@@ -9,7 +9,7 @@ use jiff::civil::Date;
 use serde_json::json;
 
 use crate::exchange::open_sibling;
-use crate::support::{World, amount, fresh_key, invariants, wait_for};
+use crate::support::{World, amount, fresh_key, future_day, invariants, wait_for};
 
 /// This bank's CNAPS code.
 const BANK: &str = "402651000017";
@@ -92,6 +92,7 @@ async fn executes_payment_file_once() {
     let (local, remote) = (world.account(0, 0, 0).await, world.account(1, 0, 0).await);
     let missing = world.gateway.missing_account_of("unit-1");
     let day = open_day(&world).await;
+    let later = future_day();
     let foreign = Transfer { creditor_agent: Some(Agent::cnaps("102651000015")), ..transfer(5, &local, 1) };
     let salaries = vec![
         transfer(0, &local, 100),
@@ -107,7 +108,7 @@ async fn executes_payment_file_once() {
         instruction("more", &other, day, vec![transfer(7, &local, 50)]),
         instruction("not mine", &remote, day, vec![transfer(8, &local, 1)]),
         instruction("late", &payer, day.yesterday().unwrap(), vec![transfer(9, &local, 1)]),
-        instruction("early", &payer, day.tomorrow().unwrap(), vec![transfer(10, &local, 1)]),
+        instruction("early", &payer, later, vec![transfer(10, &local, 1)]),
     ];
     // A zero amount rejects only its own transfer.
     let file_1 = file("2026-03", instructions)
@@ -138,7 +139,7 @@ async fn executes_payment_file_once() {
         .postgres
         .admin()
         .await
-        .batch_execute("UPDATE business_day SET day = day + 1")
+        .execute("UPDATE business_day SET day = $1", &[&later])
         .await
         .unwrap();
     let retry = wait_for("the transfer to the other unit to settle", || async {
@@ -148,7 +149,7 @@ async fn executes_payment_file_once() {
     .await;
     let mut settled = first.instructions[..3].to_vec();
     settled[0].transfers[3].outcome.status = Status::Settled;
-    assert_eq!(retry.instructions[..3], settled, "on the next day, too");
+    assert_eq!(retry.instructions[..3], settled, "on a later day, too");
     assert_eq!(status_codes(&retry.instructions[3].transfers), [(Status::Settled, "")], "now due");
     assert_eq!(world.balance(&payer).await, 842);
     // A different file with the same `MsgId`.

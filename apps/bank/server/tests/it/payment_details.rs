@@ -8,7 +8,7 @@ use jiff::civil::Date;
 use serde_json::json;
 
 use crate::messages::{file, instruction, open_day, status_codes, submit, transfer};
-use crate::support::{World, fresh_key, invariants, wait_for};
+use crate::support::{World, fresh_key, future_day, invariants, wait_for};
 
 const OTHER_BANK: &str = "102651000015";
 
@@ -94,7 +94,8 @@ async fn checks_agents_and_payee_names() {
 
 #[tokio::test]
 async fn executes_stored_file_once_when_due() {
-    let mut world = World::new(1).await;
+    // Ahead of the calendar, so only the business day makes a transfer due.
+    let mut world = World::beginning_on(1, "2099-01-05").await;
     let (payer, payee) = (world.account(0, 1_000, 0).await, world.account(0, 0, 0).await);
     let tomorrow = open_day(&world).await.tomorrow().unwrap();
     let due = |number, day, minor| {
@@ -195,10 +196,7 @@ async fn recognizes_resent_payment_by_uetr_and_rejects_future_settlement() {
         (original.replace("<TxId>T1</TxId>", ""), (Status::Settled, "")),
         (original.replace(OTHER_BANK, "999999999999"), (Status::Settled, "")),
         (original.replace("T1<", "T2<").replace(">0.01<", ">0.02<"), (Status::Rejected, "AM05")),
-        (
-            incoming_payment("T3", day + jiff::Span::new().days(9), &payee, "Li Bing"),
-            (Status::Rejected, "DT01"),
-        ),
+        (incoming_payment("T3", future_day(), &payee, "Li Bing"), (Status::Rejected, "DT01")),
     ] {
         let (_, response) =
             world.gateway.document(&format!("/v1/accounts/{payee}/pacs.008"), Some(message.into())).await;

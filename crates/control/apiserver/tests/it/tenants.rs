@@ -233,8 +233,19 @@ async fn expired_environment_takes_its_resources() {
 #[tokio::test(flavor = "multi_thread")]
 async fn invoices_are_issued_once_and_corrected_by_new_lines() {
     let (mut server, _) = start().await;
+    let last: Month = "2099-01".parse().unwrap();
+
+    // Billing time never goes back, so it stands still at a future time, and no month ends during the test.
+    server.kill();
+    let store = server.open_store().await;
+    let clock = Txn::new().put("billing/clock", (last.seconds().end + 3_600).to_string());
+    let intervals = store.list(Interval::PREFIX).await.unwrap().entries;
+    let reset = intervals.iter().fold(clock, |txn, interval| txn.delete(&*interval.key));
+    assert!(store.transact(reset.delete("billing/invoiced-until")).await.unwrap().committed().is_some());
+    drop(store);
+    server.restart().await;
+
     server.wait_for("/v1/billing/costs", |costs| costs["tenants"]["emei"].is_string()).await;
-    let last = Month::of(Month::of(Timestamp::now().as_second()).seconds().start - 1);
     let (start, name) = (last.seconds().start, format!("emei-{last}"));
     let (payer, resource, scope) =
         ("emei".to_owned(), "machines/emei-web-dev-web".to_owned(), "emei-web-dev".to_owned());

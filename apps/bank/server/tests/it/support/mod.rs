@@ -12,6 +12,15 @@ pub(crate) use bank::Bank;
 pub(crate) use dujiang_sdk::testing::{Postgres, wait_for};
 pub(crate) use gateway::Gateway;
 
+/// The first business day of a test. It is in the past, so days can be closed and midnight changes nothing, and far from
+/// an interest settlement or the end of a month.
+const FIRST_DAY: &str = "2026-01-05";
+
+/// A date that stays in the future throughout a test.
+pub(crate) fn future_day() -> jiff::civil::Date {
+    jiff::Zoned::now().date() + jiff::Span::new().days(9)
+}
+
 /// A parsed HTTP response.
 #[derive(Debug, Clone)]
 pub(crate) struct ApiResponse {
@@ -57,30 +66,30 @@ pub(crate) struct TestUnit {
 impl World {
     /// `units` units that share the slots evenly.
     pub(crate) async fn new(units: usize) -> Self {
-        Self::with(units, false, false, None).await
+        Self::with(units, false, false, FIRST_DAY).await
     }
 
     /// One unit with simulated interbank clearing.
     pub(crate) async fn with_clearing() -> Self {
-        Self::with(1, false, true, None).await
+        Self::with(1, false, true, FIRST_DAY).await
     }
 
     /// Two units with simulated interbank clearing.
     pub(crate) async fn two_units_with_clearing() -> Self {
-        Self::with(2, false, true, None).await
+        Self::with(2, false, true, FIRST_DAY).await
     }
 
     /// One unit whose primary waits for a standby.
     pub(crate) async fn durable() -> Self {
-        Self::with(1, true, false, None).await
+        Self::with(1, true, false, FIRST_DAY).await
     }
 
     /// `units` units that begin with that business day.
     pub(crate) async fn beginning_on(units: usize, day: &'static str) -> Self {
-        Self::with(units, false, false, Some(day)).await
+        Self::with(units, false, false, day).await
     }
 
-    async fn with(count: usize, standby: bool, clearing: bool, first_day: Option<&'static str>) -> Self {
+    async fn with(count: usize, standby: bool, clearing: bool, first_day: &'static str) -> Self {
         let dir = tempfile::tempdir().unwrap();
         std::fs::write(dir.path().join("secret"), "a secret of the tests\n").unwrap();
         let gateway = Gateway::start().await;
@@ -92,7 +101,7 @@ impl World {
             let postgres = Postgres::start(env!("CARGO_TARGET_TMPDIR"), &name, standby).await;
             let mut bank = Bank::new(dir.path(), &name, &slots, &gateway.mesh(), postgres.port());
             bank.clearing = clearing;
-            bank.first_day = first_day;
+            bank.first_day = Some(first_day);
             gateway.route(&name, &slots, bank.address());
             units.push(TestUnit { postgres, bank });
         }
