@@ -202,10 +202,40 @@ CREATE TABLE payments_out (
 );
 CREATE INDEX payments_due ON payments_out (next_attempt) WHERE next_attempt IS NOT NULL;
 
+-- The references of incoming payments, each in the unit that it hashes to. Like postings, they never expire.
+CREATE TABLE payment_claims (
+    -- A TxId or a UETR.
+    reference text COLLATE "C" NOT NULL,
+    -- An identifier of the debtor's bank, or uetr.
+    namespace text COLLATE "C" NOT NULL,
+    slot integer NOT NULL,
+    -- The digest of the only payment that may use the reference.
+    content uuid NOT NULL,
+    PRIMARY KEY (reference, namespace)
+);
+CREATE TRIGGER payment_claims_no_delete BEFORE DELETE OR TRUNCATE ON payment_claims
+    FOR EACH STATEMENT EXECUTE FUNCTION reject_change('a reference cannot be reused');
+
+-- The final outcomes of incoming payments, in the unit of the creditor's account: one row per form in which each was delivered.
+CREATE TABLE payment_outcomes (
+    content uuid NOT NULL,
+    delivery uuid NOT NULL,
+    account text COLLATE "C" NOT NULL,
+    -- The normalized references.
+    identity jsonb NOT NULL,
+    -- The receipt or the rejection.
+    outcome jsonb NOT NULL,
+    received_at timestamptz NOT NULL DEFAULT clock_timestamp(),
+    PRIMARY KEY (content, delivery)
+);
+CREATE TRIGGER payment_outcomes_no_delete BEFORE DELETE OR TRUNCATE ON payment_outcomes
+    FOR EACH STATEMENT EXECUTE FUNCTION reject_change('an outcome is final');
+
 -- Debtors of credited interbank payments.
 CREATE TABLE payments_in (
     posting uuid PRIMARY KEY,
-    bank text NOT NULL,
+    -- Those that the message gave of the debtor bank's clearing member ID, BIC and LEI.
+    bank_ids text[] NOT NULL,
     debtor_account text NOT NULL,
     debtor text NOT NULL,
     end_to_end_id text NOT NULL,

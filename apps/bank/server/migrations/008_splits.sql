@@ -131,6 +131,8 @@ BEGIN
         UPDATE splits SET examined_entry = through WHERE split = pending.split;
         RETURN true;
     END IF;
+    DELETE FROM payment_claims WHERE slot <@ pending.lost;
+    DELETE FROM payment_outcomes WHERE account_slot(account) <@ pending.lost;
     DELETE FROM holds WHERE account_slot(account) <@ pending.lost;
     DELETE FROM suspense WHERE account_slot(account) <@ pending.lost;
     DELETE FROM payments_out USING postings WHERE payments_out.posting = postings.posting AND account_slot(account) <@ pending.lost;

@@ -21,6 +21,7 @@ use crate::catalog::changes::{self, CATALOG_MESSAGE};
 use crate::clearing::adapter::ClearingConfig;
 use crate::clearing::iso20022::BankIdentity;
 use crate::common::broadcast::log_rejection;
+use crate::common::resolver::AccountResolver;
 use crate::common::{input, split};
 use crate::jobs::end_of_day::metrics::Metrics;
 use crate::jobs::end_of_day::runner;
@@ -29,6 +30,7 @@ use crate::operations::customers::claims::{self, CLAIM_MESSAGE};
 use crate::operations::exchange::rates::{self, EXCHANGE_RATE_MESSAGE};
 use crate::operations::payments::cross_unit;
 use crate::operations::payments::recalls::{self, RECALL_MESSAGE};
+use crate::operations::payments::reference_claims::{self, REFERENCE_CLAIM_MESSAGE};
 use crate::operations::staff::{self, STAFF_MESSAGE};
 use crate::policy::principal::caller_name;
 use crate::schema::{self, MIGRATIONS};
@@ -46,7 +48,7 @@ pub struct BankConfig {
     pub clearing: Option<ClearingConfig>,
     /// Whether customers must complete KYC before opening accounts.
     pub require_kyc: bool,
-    /// The lengths of the legacy account and card numbers to which customers can transfer.
+    /// The lengths of the legacy account and card numbers that request bodies and payment messages may contain.
     pub legacy_number_lengths: Vec<usize>,
 }
 
@@ -110,7 +112,7 @@ impl Application for Bank {
 
     async fn receive(&self, tx: &Transaction, unit: &Unit, message: &Message) -> Result<(), Failure> {
         // After a split, a stale route can lead to the unit that has only an outdated copy of the account.
-        if input::account(&message.to).is_ok_and(|to| !unit.owns(to.slot())) {
+        if input::resolved_account(&message.to).is_ok_and(|to| !unit.owns(to.slot())) {
             return Err(Failure::not_executed(Code::UnitMoved, "the account belongs to another unit"));
         }
         match message.kind.as_str() {
@@ -118,6 +120,7 @@ impl Application for Bank {
             EXCHANGE_RATE_MESSAGE => rates::receive(tx, message).await?,
             STAFF_MESSAGE => staff::receive(tx, message).await?,
             CLAIM_MESSAGE => return claims::receive(tx, message).await,
+            REFERENCE_CLAIM_MESSAGE => return reference_claims::receive(tx, message).await,
             RECALL_MESSAGE => return recalls::receive(tx, message).await,
             _ => return cross_unit::receive(tx, message).await,
         }
@@ -166,7 +169,8 @@ impl Application for Bank {
         split::wait_for_cleanup(&unit).await;
         let clearing = async {
             if let Some(config) = &self.api.clearing {
-                clearing::run(unit.clone(), config, &self.api.identity).await;
+                let resolver = AccountResolver::new(&unit, &self.api.legacy_number_lengths);
+                clearing::run(unit.clone(), config, &self.api.identity, resolver).await;
             }
         };
         let end_of_day = runner::run(unit.clone(), self.cut_off, &self.end_of_day_metrics);

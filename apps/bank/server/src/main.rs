@@ -75,7 +75,7 @@ struct Args {
     /// Open accounts only for active customers who have completed KYC.
     #[arg(long)]
     require_kyc: bool,
-    /// The lengths of the legacy account and card numbers to which customers can transfer
+    /// The lengths of the legacy account and card numbers that request bodies and payment messages may contain
     #[arg(long, value_name = "DIGITS", value_delimiter = ',', default_value = "16,19")]
     legacy_number_lengths: Vec<usize>,
 }

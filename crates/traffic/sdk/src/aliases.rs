@@ -1,4 +1,4 @@
-//! The endpoint at which gateways resolve aliases. It is not served to clients.
+//! The endpoint at which gateways and the application's other units resolve aliases. It is not served to clients.
 
 use std::sync::Arc;
 
@@ -15,8 +15,8 @@ use crate::problem::Rejection;
 
 #[derive(Deserialize)]
 pub(crate) struct Origin {
-    /// The route prefix of the request that is being routed.
-    prefix: String,
+    /// The route prefix of the request that is being routed; `None` if the application asks.
+    prefix: Option<String>,
 }
 
 /// `GET /v1/aliases/{alias}`.
@@ -27,7 +27,11 @@ pub(crate) async fn resolve<A: Application>(
     Parameters(origin): Parameters<Origin>,
     headers: HeaderMap,
 ) -> Result<Json<AliasTarget>, Rejection> {
-    let query =
-        AliasQuery { alias, key: key_of(&headers).ok(), is_message: origin.prefix == "/v1/messages/" };
+    let query = AliasQuery {
+        alias,
+        key: key_of(&headers).ok(),
+        is_message: origin.prefix.as_deref() == Some("/v1/messages/"),
+        is_routing: origin.prefix.is_some(),
+    };
     Ok(Json(app.resolve(&context, query).await?))
 }

@@ -13,7 +13,7 @@ use crate::migrate::Migration;
 use crate::transaction::Transaction;
 use crate::units::Unit;
 
-/// A gateway's request for the owner of an alias.
+/// A request for the owner of an alias.
 #[derive(Debug, Clone)]
 pub struct AliasQuery {
     /// The alias.
@@ -22,6 +22,8 @@ pub struct AliasQuery {
     pub key: Option<String>,
     /// Whether that request is a message between units.
     pub is_message: bool,
+    /// True if a gateway asks where to send a request; false for [`UnitContext::resolve_alias`].
+    pub is_routing: bool,
 }
 
 /// An application on the platform.

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 use axum::extract::{FromRequestParts, MatchedPath, Request};
 use axum::middleware::Next;
 use axum::response::Response;
+use dujiang_api::import::AliasTarget;
 use dujiang_api::protocol::{HEADER_EPOCH, HEADER_KEY_SCOPE, HEADER_UNIT};
 use dujiang_api::{Code, Epoch, Problem, Slot, UnitId};
 use futures_util::future::BoxFuture;
@@ -14,10 +15,10 @@ use http::{HeaderMap, HeaderValue};
 use tracing::Instrument as _;
 
 use crate::bearer::{CallerName, Claims, token_of};
-use crate::delivery::post;
+use crate::delivery::{DeliveryError, get_alias, post};
 use crate::failure::Failure;
 use crate::idempotency::{self, DedupTable, Reply, RequestKey, StoredResponse};
-use crate::message::{Message, MessageOutcome};
+use crate::message::{Message, MessageOutcome, check_destination};
 use crate::metrics::Metrics;
 use crate::problem::Rejection;
 use crate::trace::{self, TRACEPARENT, Trace};
@@ -250,14 +251,19 @@ impl UnitContext {
     /// Delivers a message at once, without the outbox, and returns its outcome. It takes effect even if the caller's transaction
     /// does not commit, and possibly even if this fails, so it must be harmless by itself, like a reservation.
     pub async fn call(&self, message: &Message) -> Result<MessageOutcome, Failure> {
-        let gateway =
-            self.gateway.as_ref().ok_or_else(|| Failure::internal("only a server can call other units"))?;
         let body = serde_json::to_string(message).map_err(|error| Failure::internal(error.to_string()))?;
-        let response = post(gateway, &self.units, message, body, Trace::current());
-        let outcome = tokio::time::timeout(CALL_TIMEOUT, response).await.ok().and_then(Result::ok);
-        outcome.ok_or_else(|| {
-            Failure::not_executed(Code::Overloaded, "another unit that the request needs is unavailable")
-        })
+        await_other_unit(post(self.gateway()?, &self.units, message, body, Trace::current())).await
+    }
+
+    /// Returns the owner of an alias that a request has in its body, where gateways do not resolve it.
+    /// Fails as not executed if the unit that the alias hashes to gives no answer within two seconds.
+    pub async fn resolve_alias(&self, alias: &str) -> Result<AliasTarget, Failure> {
+        check_destination(alias)?;
+        await_other_unit(get_alias(self.gateway()?, &self.units, alias)).await
+    }
+
+    fn gateway(&self) -> Result<&reqwest::Client, Failure> {
+        self.gateway.as_ref().ok_or_else(|| Failure::internal("only a server can call other units"))
     }
 
     pub(crate) fn count_unknown<T>(&self, result: Result<T, Failure>) -> Result<T, Failure> {
@@ -266,4 +272,11 @@ impl UnitContext {
         }
         result
     }
+}
+
+async fn await_other_unit<T>(response: impl Future<Output = Result<T, DeliveryError>>) -> Result<T, Failure> {
+    let outcome = tokio::time::timeout(CALL_TIMEOUT, response).await.ok().and_then(Result::ok);
+    outcome.ok_or_else(|| {
+        Failure::not_executed(Code::Overloaded, "another unit that the request needs is unavailable")
+    })
 }

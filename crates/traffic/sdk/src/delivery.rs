@@ -1,5 +1,6 @@
-//! Sends signed messages to their unit through the local gateway.
+//! Sends signed messages and alias lookups to their unit through the local gateway.
 
+use dujiang_api::import::{ALIASES_PATH, AliasTarget};
 use dujiang_api::protocol::HEADER_IDEMPOTENCY_KEY;
 use http::StatusCode;
 use http::header::CONTENT_TYPE;
@@ -39,6 +40,20 @@ pub(crate) async fn post<T: DeserializeOwned>(
         request = request.header(TRACEPARENT, parent.to_string());
     }
     let response = request.header(HEADER_SIGNATURE, signature).body(body).send().await?;
+    decode(response).await
+}
+
+/// Asks the unit that an alias hashes to for its owner.
+pub(crate) async fn get_alias(
+    http: &reqwest::Client,
+    units: &Units,
+    alias: &str,
+) -> Result<AliasTarget, DeliveryError> {
+    let url = format!("{}{ALIASES_PATH}{alias}", units.mesh().trim_end_matches('/'));
+    decode(http.get(url).send().await?).await
+}
+
+async fn decode<T: DeserializeOwned>(response: reqwest::Response) -> Result<T, DeliveryError> {
     let status = response.status();
     // Only a 200 from the receiver is final. Anything else, including gateway errors, is retried.
     if status != StatusCode::OK || response.content_length().is_none_or(|n| n > RESPONSE_BYTES_MAX) {

@@ -82,7 +82,7 @@ impl Transaction {
     }
 }
 
-fn check_destination(to: &str) -> Result<(), Failure> {
+pub(crate) fn check_destination(to: &str) -> Result<(), Failure> {
     let plain = |byte: u8| byte.is_ascii_alphanumeric() || byte == b'-';
     if to.is_empty() || to.len() > DESTINATION_LEN_MAX || !to.bytes().all(plain) {
         return Err(Failure::internal("a message's destination must be a plain path segment"));

@@ -23,6 +23,7 @@ use uuid::Uuid;
 use super::state::ApiState;
 use crate::common::errors::internal_error;
 use crate::common::input::{self, Routing};
+use crate::common::resolver::AccountResolver;
 use crate::engine::instruction::{InstructionKind, InstructionResult, PostingInstruction};
 use crate::engine::lookup::Account;
 use crate::operations::payments::hold_batch::{HoldAction, HoldCommand};
@@ -274,9 +275,9 @@ impl Access {
         Ok(results)
     }
 
-    /// True if a number has the form of the legacy system's account or card numbers.
-    pub(super) fn is_legacy_number(&self, number: &str) -> bool {
-        self.state.legacy_number_lengths.contains(&number.len()) && input::legacy_number(number).is_ok()
+    /// The resolver for every account number outside the request path.
+    pub(super) fn resolver(&self) -> AccountResolver<'_> {
+        AccountResolver::new(&self.context, &self.state.legacy_number_lengths)
     }
 
     /// True if internal notes must be left out of the response.
@@ -295,7 +296,7 @@ impl Access {
         let mut segments = self.uri.path().split('/').skip(2);
         let resource = match (segments.next(), segments.next()) {
             (Some("accounts"), Some(number)) => {
-                Resource::Account(input::account(number).map_err(Failure::Rejected)?)
+                Resource::Account(input::resolved_account(number).map_err(Failure::Rejected)?)
             }
             (Some("customers"), Some(customer)) => Resource::Customer(customer),
             (Some("members"), Some(member)) => Resource::Member(member),

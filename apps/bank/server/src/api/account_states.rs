@@ -112,20 +112,20 @@ pub(super) async fn change_account_state(
     write: Write<StepRequest>,
 ) -> Result<Reply, Rejection> {
     let account = input::routed_account(&access, &account)?;
-    let (step, to) = write.body.check(&access, account)?;
+    let (step, to) = write.body.check(&access, account).await?;
     let task = Task::AccountStep { account, step, to, text: write.body.text };
     Ok(access.execute(&write.key, task).await?)
 }
 
 impl StepRequest {
     /// Validates the request; returns the transition and the payout account.
-    fn check(
+    async fn check(
         &self,
         access: &Access,
         account: AccountNumber,
     ) -> Result<(LifecycleTransition, Option<AccountNumber>), Failure> {
         input::text(&self.text).map_err(Failure::Rejected)?;
-        let to = self.to.as_deref().map(input::account).transpose().map_err(Failure::Rejected)?;
+        let to = access.resolver().resolve_optional(self.to.as_deref()).await?;
         let invalid = |detail| Err(Failure::rejected(Code::RequestInvalid, detail));
         match to {
             Some(_) if self.step != LifecycleTransition::Close => {

@@ -54,7 +54,7 @@ pub(super) async fn open_account(
     write: Write<AccountRequest>,
 ) -> Result<Reply, Rejection> {
     input::routed_customer(&access, &customer)?;
-    let opening = OpenAccount::new(customer, write.body, state.require_kyc)?;
+    let opening = OpenAccount::new(customer, write.body, state.require_kyc, access.resolver()).await?;
     Ok(access.execute(&write.key, Task::Opening(Box::new(opening))).await?)
 }
 

@@ -7,7 +7,7 @@ use axum::extract::Path;
 use axum::http::{HeaderMap, HeaderValue};
 use dujiang_api::loss::ID_PREFIX;
 use dujiang_api::protocol::HEADER_WRITTEN;
-use dujiang_bank_domain::BankCode;
+use dujiang_bank_domain::{AccountNumber, BankCode};
 use dujiang_sdk::{Code, Failure, KeyedWrite, Problem, Rejection, check_key};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -16,6 +16,7 @@ use uuid::Uuid;
 use super::access::{Access, Submission};
 use super::payments::TransferRequest;
 use crate::common::input::{self, Amount};
+use crate::common::resolver::ResolvedAccounts;
 use crate::engine::instruction::{PostingInstruction, Receipt};
 use crate::tasks::orders::OfficerOrder;
 
@@ -114,10 +115,15 @@ impl BulkOutcome {
 
 impl BulkTransfer {
     /// Validates the transfer. A failure does not affect the rest of the batch.
-    fn into_instruction(self, access: &Access, payer: &str) -> (String, Result<PostingInstruction, Problem>) {
+    fn into_instruction(
+        self,
+        access: &Access,
+        default_payer: AccountNumber,
+        payers: &ResolvedAccounts,
+    ) -> (String, Result<PostingInstruction, Problem>) {
         let request = TransferRequest { to: self.to, amount: self.amount, text: self.text, value_day: None };
         let instruction = check_key(&self.key).and_then(|key| {
-            let from = input::account(self.from.as_deref().unwrap_or(payer))?;
+            let from = self.from.as_deref().map_or(Ok(default_payer), |number| payers.get(number))?;
             access.require(from.slot()).map_err(|_| {
                 let detail =
                     "the payer belongs to another unit; send the transfer in a request for that unit";
@@ -146,13 +152,16 @@ pub(super) async fn transfer_all(
     Path(account): Path<String>,
     write: KeyedWrite<BulkRequest, BYTES_MAX>,
 ) -> Result<(HeaderMap, Json<BulkOutcomes>), Rejection> {
-    input::routed_account(&access, &account)?;
+    let account = input::routed_account(&access, &account)?;
     let transfers = write.body.transfers;
     if !(1..=TRANSFERS_MAX).contains(&transfers.len()) {
         return Err(Rejection::new(Code::RequestInvalid, format!("send 1 to {TRANSFERS_MAX} transfers")));
     }
+
+    let numbers = transfers.iter().filter_map(|transfer| transfer.from.as_deref()).collect();
+    let payers = access.resolver().resolve_all(numbers).await?;
     let (keys, instructions): (Vec<_>, Vec<_>) =
-        transfers.into_iter().map(|transfer| transfer.into_instruction(&access, &account)).unzip();
+        transfers.into_iter().map(|transfer| transfer.into_instruction(&access, account, &payers)).unzip();
     let (written, responses) = submit_each(&access, instructions).await?;
     let outcomes = keys.into_iter().zip(responses).map(|(key, response)| BulkOutcome::of(key, response));
     Ok((written, Json(BulkOutcomes { outcomes: outcomes.collect() })))

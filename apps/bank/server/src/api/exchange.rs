@@ -46,7 +46,7 @@ pub(super) async fn exchange(
     let amount = write.body.amount.check()?;
     let text = input::text(&write.body.text)?;
     let from = input::routed_account(&access, &account)?;
-    let to = input::account(&write.body.to)?;
+    let to = access.resolver().resolve(&write.body.to).await?;
     if !access.unit().owns(to.slot()) {
         let detail = "both accounts must be in the same unit; exchange first, then transfer";
         return Err(Rejection::new(BankCode::AccountInOtherUnit, detail));

@@ -179,7 +179,7 @@ pub(super) async fn capture(
     let amount = write.body.amount.as_ref().map(Amount::check).transpose()?;
     let text = input::text(&write.body.text)?;
     let account = input::routed_account(&access, &account)?;
-    let to = input::account(&write.body.to)?;
+    let to = access.resolver().resolve(&write.body.to).await?;
     if account == to {
         return Err(Rejection::new(Code::RequestInvalid, "payer and payee must be different accounts"));
     }

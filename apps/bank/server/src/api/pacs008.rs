@@ -16,7 +16,7 @@ const BYTES_MAX: usize = 1 << 20;
 
 /// Credits incoming interbank payments (`pacs.008.001.08`) and returns a `pacs.002.001.10`.
 ///
-/// A unit credits each payment once, by debtor bank and `TxId` and by `UETR`. One whose creditor account is in another unit is
+/// The bank credits each payment once, by debtor bank and `TxId` and by `UETR`. One whose creditor account is in another unit is
 /// reported as `PDNG`; send the same message to that account's path as well.
 #[utoipa::path(
     post, path = "/v1/accounts/{account}/pacs.008", tag = "messages",
@@ -38,5 +38,5 @@ pub(super) async fn receive_payments(
     input::routed_account(&access, &account)?;
     let (unit, message) = (access.whole_unit()?, bytes.clone());
     let parsed = state.xml.run(move || read(&message)).await?;
-    Ok(Xml(credit_all(unit, &state.identity, &bytes, parsed).await?))
+    Ok(Xml(credit_all(unit, &state.identity, access.resolver(), &bytes, parsed).await?))
 }

@@ -22,6 +22,7 @@ use super::state::ApiState;
 use super::xml::Xml;
 use crate::clearing::iso20022::{deterministic_id, domestic_number, message_header, narrative, one_line};
 use crate::common::input::{self, Amount};
+use crate::common::resolver::ResolvedAccounts;
 use crate::engine::instruction::{InstructionResult, PostingInstruction};
 use crate::engine::payee::Payee;
 use crate::ledger::details::PaymentDetails;
@@ -59,7 +60,7 @@ pub(super) async fn initiate(
     let account = input::routed_account(&access, &account)?;
     let bytes = bytes.to_vec();
     let (bytes, parsed) = parse_file(&state, &access, account, bytes).await?;
-    let (file, due_through) = match parsed {
+    let (file, debtors, due_through) = match parsed {
         Ok(parsed) => parsed,
         Err(faults) => {
             let rejection = move || {
@@ -73,8 +74,9 @@ pub(super) async fn initiate(
         let (message_id, sender) = (&file.message_id, access.stored_claims());
         access.annotate(&ScheduleFile { account, message_id, content: &bytes, sender, due }).await?;
     }
-    let (due, future): (Vec<_>, Vec<_>) =
-        to_instructions(&state, &access, &file).into_iter().partition(|(day, _)| *day <= due_through);
+    let (due, future): (Vec<_>, Vec<_>) = to_instructions(&state, &access, &debtors, &file)
+        .into_iter()
+        .partition(|(day, _)| *day <= due_through);
     let (written, responses) = submit_each(&access, due.into_iter().map(|(_, it)| it).collect()).await?;
     let resent: Vec<Uuid> = responses.iter().flatten().filter_map(replayed_in_transit).collect();
     let arrived =
@@ -127,8 +129,8 @@ pub(super) fn next_day_after(file: &Initiation, day: Date) -> Option<Date> {
     file.instructions.iter().map(|it| it.execution.day()).filter(|execution| *execution > day).min()
 }
 
-/// With the last execution date that is due.
-type ParsedFile = Result<(Initiation, Date), MessageErrors>;
+/// With its debtor accounts and the last execution date that is due.
+type ParsedFile = Result<(Initiation, ResolvedAccounts, Date), MessageErrors>;
 
 /// Parses the file twice: first for its `MsgId`, which determines the valid execution dates, then against
 /// those dates.
@@ -149,7 +151,8 @@ async fn parse_file(
         Ok(file) => file,
         Err(faults) => return Ok((bytes, Err(faults))),
     };
-    let debtor = |instruction| payer(state, access, instruction).ok();
+    let debtors = resolve_debtors(access, &file).await?;
+    let debtor = |instruction| payer(state, access, &debtors, instruction).ok();
     let mut accounts: BTreeSet<_> = file.instructions.iter().filter_map(debtor).chain([account]).collect();
     let others: Vec<_> = accounts.iter().copied().filter(|other| *other != account).collect();
     let denials = access.debit_denials(&others).await?;
@@ -166,21 +169,29 @@ async fn parse_file(
                 return Err(Failure::Rejected(denial.clone()));
             }
             let (bytes, file) = read(bytes, window).await?;
-            Ok((bytes, file.map(|file| (file, due_through))))
+            Ok((bytes, file.map(|file| (file, debtors, due_through))))
         }
         Err(faults) => Ok((bytes, Err(faults))),
     }
+}
+
+/// Resolves the debtor accounts of a file.
+pub(super) async fn resolve_debtors(access: &Access, file: &Initiation) -> Result<ResolvedAccounts, Failure> {
+    let numbers =
+        file.instructions.iter().map(|instruction| domestic_number(&instruction.debtor_account)).collect();
+    access.resolver().resolve_all(numbers).await
 }
 
 /// Converts the file's transfers to posting instructions with their execution dates, in order.
 pub(super) fn to_instructions(
     state: &ApiState,
     access: &Access,
+    debtors: &ResolvedAccounts,
     file: &Initiation,
 ) -> Vec<(Date, Result<PostingInstruction, Problem>)> {
     let mut orders = Vec::new();
     for instruction in &file.instructions {
-        let payer = payer(state, access, instruction);
+        let payer = payer(state, access, debtors, instruction);
         for (position, transfer) in positions(instruction).zip(&instruction.transfers) {
             let order = payer.clone().and_then(|payer| {
                 let key = key(payer, &file.message_id, &instruction.id, position);
@@ -198,16 +209,22 @@ fn positions(instruction: &Instruction) -> impl Iterator<Item = usize> {
     (0..).filter(move |position| !rejected.contains(position))
 }
 
-fn payer(state: &ApiState, access: &Access, instruction: &Instruction) -> Result<AccountNumber, Problem> {
+fn payer(
+    state: &ApiState,
+    access: &Access,
+    debtors: &ResolvedAccounts,
+    instruction: &Instruction,
+) -> Result<AccountNumber, Problem> {
     if state.identity.is(&instruction.debtor_agent) == Some(false) {
         return Err(Problem::new(
             BankCode::DebtorBankInvalid,
             "DbtrAgt names another bank; send the file to that bank",
         ));
     }
-    let payer = input::account(domestic_number(&instruction.debtor_account))?;
+    let number = domestic_number(&instruction.debtor_account);
+    let payer = debtors.get(number)?;
     access.require(payer.slot()).map_err(|_| {
-        let detail = format!("{payer} belongs to another unit; send its transfers in a separate file");
+        let detail = format!("{number} belongs to another unit; send its transfers in a separate file");
         Problem::new(BankCode::AccountInOtherUnit, detail)
     })?;
     Ok(payer)

@@ -12,6 +12,7 @@ use utoipa::ToSchema;
 use super::access::Access;
 use super::state::ApiState;
 use crate::common::input::{self, Amount};
+use crate::common::resolver::AccountReference;
 use crate::engine::instruction::{InstructionKind, PostingInstruction, Receipt};
 use crate::engine::payee::Payee;
 use crate::tasks::orders::OfficerOrder;
@@ -109,9 +110,14 @@ pub(super) async fn withdraw(
 pub(super) async fn transfer(
     access: Access,
     Path(account): Path<String>,
-    write: Write<TransferRequest>,
+    mut write: Write<TransferRequest>,
 ) -> Result<Reply, Rejection> {
     let from = input::routed_account(&access, &account)?;
+    if write.body.value_day.is_some() {
+        // A value date requires a payee in this unit, so a legacy number cannot be left to the gateway.
+        write.body.to = access.resolver().resolve(&write.body.to).await?.to_string();
+    }
+
     let instruction = write.body.to_instruction(&access, write.key.as_str(), from)?;
     Ok(access.submit(instruction, write.body.value_day).await?)
 }
@@ -133,15 +139,13 @@ impl TransferRequest {
     ) -> Result<PostingInstruction, Problem> {
         let amount = self.amount.check()?;
         let text = input::text(&self.text)?;
-        if access.is_legacy_number(&self.to) && self.value_day.is_none() {
-            let kind = InstructionKind::LegacyTransfer { from, to: self.to.clone() };
-            return Ok(PostingInstruction::new(key, kind, amount, text));
-        }
-        let to = input::account(&self.to)?;
-        if from == to {
-            return Err(Problem::new(Code::RequestInvalid, "payer and payee must be different accounts"));
-        }
-        let kind = InstructionKind::transfer(access.unit(), from, to);
+        let kind = match access.resolver().parse(&self.to)? {
+            AccountReference::Own(to) if to == from => {
+                return Err(Problem::new(Code::RequestInvalid, "payer and payee must be different accounts"));
+            }
+            AccountReference::Own(to) => InstructionKind::transfer(access.unit(), from, to),
+            AccountReference::Legacy(to) => InstructionKind::LegacyTransfer { from, to: to.to_owned() },
+        };
         Ok(PostingInstruction::new(key, kind, amount, text))
     }
 }

@@ -13,7 +13,7 @@ use tokio_postgres::Row;
 
 use super::access::Access;
 use super::bulk_transfers::submit_each;
-use super::pain001::{next_day_after, to_instructions};
+use super::pain001::{next_day_after, resolve_debtors, to_instructions};
 use super::state::ApiState;
 use crate::operations::payments::files::FileDates;
 use crate::operations::payments::status::is_undecided;
@@ -55,7 +55,8 @@ async fn execute(unit: &UnitContext, state: &Arc<ApiState>, key: &FileKey, row: 
     let file =
         file.map_err(|errors| Failure::internal(format!("a stored payment file is invalid: {errors}")))?;
     let access = Access::of_stored_claims(state, unit, row.try_get("sender")?)?;
-    let orders = to_instructions(state, &access, &file).into_iter();
+    let debtors = resolve_debtors(&access, &file).await?;
+    let orders = to_instructions(state, &access, &debtors, &file).into_iter();
     let orders: Vec<_> =
         orders.filter(|(day, _)| (due..=due_through).contains(day)).map(|(_, order)| order).collect();
     for chunk in orders.chunks(access.batch_max()) {

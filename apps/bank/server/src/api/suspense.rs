@@ -2,7 +2,7 @@
 
 use axum::Json;
 use axum::extract::Path;
-use dujiang_bank_domain::{AccountNumber, Money};
+use dujiang_bank_domain::{AccountNumber, BankCode, Money};
 use dujiang_sdk::{Failure, Rejection, Reply, Transaction, TransactionBody, Write};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
@@ -136,7 +136,12 @@ pub(super) async fn release(
 ) -> Result<Reply, Rejection> {
     let text = input::text(&write.body.text)?;
     let account = input::routed_account(&access, &account)?;
-    let to = write.body.to.as_deref().map(|to| input::routed_account(&access, to)).transpose()?;
+    let to = access.resolver().resolve_optional(write.body.to.as_deref()).await?;
+    if to.is_some_and(|to| !access.unit().owns(to.slot())) {
+        let detail = "`to` must be in the same unit; release the item there or in cash, then transfer";
+        return Err(Rejection::new(BankCode::AccountInOtherUnit, detail));
+    }
+
     let item = input::posting(&item)?;
     let task = Task::SuspenseRelease { account, item, to, text: text.to_owned() };
     Ok(access.execute(&write.key, task).await?)

@@ -12,7 +12,7 @@ use crate::common::clock::now_in_china;
 const NAME_CHARS_MAX: usize = 140;
 const NARRATIVE_CHARS_MAX: usize = 140;
 /// The part of a BIC before the branch code.
-const BIC_INSTITUTION_CHARS: usize = 8;
+pub(super) const BIC_INSTITUTION_CHARS: usize = 8;
 
 /// A new message ID and creation time.
 pub(crate) fn message_header() -> GroupHeader {

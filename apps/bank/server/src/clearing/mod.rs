@@ -2,4 +2,5 @@
 
 pub(crate) mod adapter;
 pub(crate) mod iso20022;
+pub(crate) mod payment_identity;
 pub(crate) mod simulated;

@@ -59,7 +59,9 @@ pub(crate) fn limit(minor: i64) -> Result<i64, Problem> {
     Err(Problem::new(BankCode::AmountInvalid, "limit_minor must be between -10^18 and 0"))
 }
 
-pub(crate) fn account(text: &str) -> Result<AccountNumber, Problem> {
+/// Parses the account number in a path or in a message's destination, where the gateway has resolved a legacy number.
+/// A number from anywhere else goes through `AccountResolver`.
+pub(crate) fn resolved_account(text: &str) -> Result<AccountNumber, Problem> {
     text.parse().map_err(|error: dujiang_bank_domain::AccountNumberError| {
         Problem::new(BankCode::AccountNumberInvalid, error.to_string())
     })
@@ -91,9 +93,9 @@ impl Routing {
     }
 }
 
-/// Parses an account number and checks that the request's unit owns it.
+/// Parses the account number in a path, and checks that the request's unit owns it.
 pub(crate) fn routed_account(routing: &Routing, text: &str) -> Result<AccountNumber, Failure> {
-    let number = account(text).map_err(Failure::Rejected)?;
+    let number = resolved_account(text).map_err(Failure::Rejected)?;
     routing.require(number.slot())?;
     Ok(number)
 }

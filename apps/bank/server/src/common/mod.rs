@@ -6,6 +6,7 @@ pub(crate) mod chart;
 pub(crate) mod clock;
 pub(crate) mod errors;
 pub(crate) mod input;
+pub(crate) mod resolver;
 pub(crate) mod rows;
 pub(crate) mod split;
 pub(crate) mod visibility_barrier;

@@ -46,8 +46,7 @@ impl Batch for AliasLookup {
         let (numbers, keys): (Vec<_>, Vec<_>) =
             queries.iter().map(|it| (it.alias.as_str(), it.key.as_deref())).unzip();
         let (tx, rows) = connection.begin(&[BoundStatement::new(RESOLVE, &[&numbers, &keys])]).await?;
-        let responses =
-            rows.iter().flatten().zip(queries).map(|(row, query)| target(row, query.is_message)).collect();
+        let responses = rows.iter().flatten().zip(queries).map(|(row, query)| target(row, query)).collect();
         Ok(BatchPlan { responses, tx, writes: () })
     }
 
@@ -56,15 +55,17 @@ impl Batch for AliasLookup {
     }
 }
 
-fn target(row: &Row, is_message: bool) -> Result<AliasTarget, Failure> {
+fn target(row: &Row, query: &AliasQuery) -> Result<AliasTarget, Failure> {
     match state(row)? {
         // Only the legacy system has the original response.
         _ if row.try_get("is_retry")? => Ok(AliasTarget::Legacy),
+        // The closed account refuses new business, and a retry finds its original outcome there.
+        Some(ImportState::Returned) if !query.is_routing => Ok(AliasTarget::Key(row.try_get("account")?)),
         None | Some(ImportState::Loading | ImportState::Returned | ImportState::Discarded) => {
             Ok(AliasTarget::Legacy)
         }
         Some(ImportState::Live) => Ok(AliasTarget::Key(row.try_get("account")?)),
-        Some(ImportState::Draining) if is_message => Ok(AliasTarget::Key(row.try_get("account")?)),
+        Some(ImportState::Draining) if query.is_message => Ok(AliasTarget::Key(row.try_get("account")?)),
         Some(ImportState::Held | ImportState::Draining | ImportState::Sealed) => {
             Err(Failure::not_executed(Code::UnitUnavailable, "the account is being migrated"))
         }

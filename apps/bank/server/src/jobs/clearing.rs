@@ -16,6 +16,7 @@ use dujiang_sdk::{Failure, PollInterval, UnitContext};
 
 use crate::clearing::adapter::{ClearingConfig, InboundMessage, Unreachable};
 use crate::clearing::iso20022::BankIdentity;
+use crate::common::resolver::AccountResolver;
 use crate::operations::payments::interbank_in::{credit_all, read};
 use crate::operations::payments::interbank_out::{self, settle_all};
 
@@ -45,10 +46,15 @@ enum Progress {
 }
 
 /// Runs the job for one unit until the future is dropped.
-pub(crate) async fn run(unit: UnitContext, config: &ClearingConfig, bank: &BankIdentity) {
+pub(crate) async fn run(
+    unit: UnitContext,
+    config: &ClearingConfig,
+    bank: &BankIdentity,
+    resolver: AccountResolver<'_>,
+) {
     let mut poll = PollInterval::new(POLL_MIN, POLL_MAX);
     loop {
-        let pause = match round(&unit, config, bank).await {
+        let pause = match round(&unit, config, bank, resolver).await {
             Ok(Progress::Partial) => continue,
             Ok(progress) => poll.after(progress == Progress::Done),
             Err(error) => {
@@ -70,6 +76,7 @@ async fn round(
     unit: &UnitContext,
     config: &ClearingConfig,
     bank: &BankIdentity,
+    resolver: AccountResolver<'_>,
 ) -> Result<Progress, RoundError> {
     let name = unit.unit().name();
     let (sent, due) = interbank_out::claim(unit, &config.code).await?;
@@ -84,7 +91,7 @@ async fn round(
                 _ => Progress::Done,
             });
         };
-        process(unit, config, bank, &inbound).await?;
+        process(unit, config, bank, resolver, &inbound).await?;
         config.system.acknowledge(name, inbound.number).await?;
     }
     Ok(Progress::Partial)
@@ -95,6 +102,7 @@ async fn process(
     unit: &UnitContext,
     config: &ClearingConfig,
     bank: &BankIdentity,
+    resolver: AccountResolver<'_>,
     inbound: &InboundMessage,
 ) -> Result<(), RoundError> {
     let other = |faults: &MessageErrors| {
@@ -103,7 +111,7 @@ async fn process(
     match status::read_pacs002(&inbound.message) {
         Ok(report) => settle_all(unit, &report).await?,
         Err(faults) if other(&faults) => {
-            let response = credit_all(unit, bank, &inbound.message, read(&inbound.message)).await?;
+            let response = credit_all(unit, bank, resolver, &inbound.message, read(&inbound.message)).await?;
             config.system.send(unit.unit().name(), response).await?;
         }
         Err(faults) => tracing::error!(%faults, "cannot parse a status report from the clearing system"),

@@ -16,6 +16,7 @@ mod fence;
 mod first_day;
 mod general_ledger;
 mod holds;
+mod incoming_payments;
 mod ledger;
 mod messages;
 mod officers;

@@ -87,8 +87,10 @@ fn check_outcome(ledger: &Ledger, id: Uuid, out: &Posting, violations: &mut Viol
 fn check_incoming(ledger: &Ledger, violations: &mut Violations) {
     let mut report = |message: String| violations.add(Rule::ClearingMismatch, Some(&ledger.unit), message);
     let mut incoming = BTreeMap::<&str, Vec<&Posting>>::new();
-    for (id, number) in &ledger.incoming {
-        incoming.entry(number).or_default().extend(ledger.postings.get(id));
+    for (id, payment) in &ledger.incoming {
+        if payment.bank_ids.iter().any(|bank| bank == counterparty::CODE) {
+            incoming.entry(&payment.transaction_id).or_default().extend(ledger.postings.get(id));
+        }
     }
     for (id, out) in ledger.postings.iter().filter(|(_, out)| out.kind == "payment_out") {
         let account = out.to_account.as_deref().and_then(counterparty::account_of);

@@ -8,6 +8,7 @@ mod cross_unit;
 mod double_entry;
 mod family;
 mod holds;
+mod incoming_payments;
 mod reconciliation;
 mod report;
 mod snapshot;
@@ -101,6 +102,7 @@ fn check(
         clearing::check(ledger, violations);
     }
     cross_unit::check(all, violations);
+    incoming_payments::check(all, violations);
     reconciliation::check_keys(all, violations);
     journal.map(|journal| {
         holds::reconcile(all, journal, complete_history, violations);

@@ -47,6 +47,8 @@ pub enum Rule {
     UnmatchedCredit,
     /// Interbank payments match the counterparty's outcomes and the clearing balance.
     ClearingMismatch,
+    /// A UETR, or a bank's transaction ID, is credited at most once across all units.
+    DuplicatePayment,
     /// A posting is reversed at most once, and its state agrees.
     ReversalMismatch,
     /// An account's held amount equals its open holds, and each capture is posted once.

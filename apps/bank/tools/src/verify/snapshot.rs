@@ -12,7 +12,6 @@ use uuid::Uuid;
 
 use super::report::UnitReport;
 use super::source::Primary;
-use crate::counterparty;
 
 /// House account: counterparty of deposits.
 pub(super) const CASH: &str = "cash";
@@ -44,8 +43,8 @@ pub(super) struct Ledger {
     pub(super) postings: BTreeMap<Uuid, Posting>,
     /// Open and ended holds.
     pub(super) holds: BTreeMap<Uuid, Hold>,
-    /// The counterparty's transaction ID of each incoming payment, by posting.
-    pub(super) incoming: BTreeMap<Uuid, String>,
+    /// The references of each incoming payment, by posting.
+    pub(super) incoming: BTreeMap<Uuid, IncomingPayment>,
     /// State of each recall of a cross-unit transfer, by the reversal's ID.
     pub(super) recalls: BTreeMap<Uuid, String>,
     /// Entries whose posting does not exist.
@@ -67,6 +66,17 @@ pub(super) struct Account {
     pub(super) balance_minor: i64,
     /// Total of open holds.
     pub(super) held_minor: i64,
+}
+
+/// The references of a credited interbank payment.
+#[derive(Debug, Clone)]
+pub(super) struct IncomingPayment {
+    /// Clearing member ID, BIC or LEI of the debtor's bank.
+    pub(super) bank_ids: Vec<String>,
+    /// That bank's reference.
+    pub(super) transaction_id: String,
+    /// The worldwide reference.
+    pub(super) uetr: Option<String>,
 }
 
 /// A hold on an account.
@@ -255,12 +265,14 @@ pub(super) async fn read(primary: &Primary) -> Result<Ledger, Failure> {
         Ok(())
     })
     .await?;
-    let query = format!(
-        "SELECT posting, coalesce(transaction_id, '') FROM payments_in WHERE bank = '{}'",
-        counterparty::CODE
-    );
-    for_each_row(primary, "payments_in", &query, |row| {
-        ledger.incoming.insert(row.try_get(0)?, row.try_get(1)?);
+    let query = "SELECT posting, bank_ids, coalesce(transaction_id, ''), uetr FROM payments_in";
+    for_each_row(primary, "payments_in", query, |row| {
+        let payment = IncomingPayment {
+            bank_ids: row.try_get(1)?,
+            transaction_id: row.try_get(2)?,
+            uetr: row.try_get(3)?,
+        };
+        ledger.incoming.insert(row.try_get(0)?, payment);
         Ok(())
     })
     .await?;

@@ -31,7 +31,7 @@ const TABLES: &str = "
         capture uuid);
     CREATE TABLE recalls (recall uuid, state text);
     CREATE TABLE payments_out (posting uuid, bank text, creditor_account text, next_attempt timestamptz);
-    CREATE TABLE payments_in (posting uuid, bank text, transaction_id text);
+    CREATE TABLE payments_in (posting uuid, bank_ids text[], transaction_id text, uetr text);
     CREATE TABLE dujiang_outbox (message uuid, state text);";
 
 /// Slots below this belong to the first unit.
@@ -234,7 +234,8 @@ fn interbank_payments() -> String {
            ('{there}', 'payment_out', 'completed', '{own}', '999999999999/back-{own}', 20, 'CNY', '', 'k-there', NULL, NULL),
            ('{arrived}', 'payment_settled', 'completed', '{own}', NULL, 20, 'CNY', '', NULL, '{there}', NULL),
            ('{again}', 'payment_in', 'completed', '{own}', NULL, 20, 'CNY', '', NULL, '{}', NULL);
-         INSERT INTO payments_in VALUES ('{incoming}', '102651000015', 'x'), ('{again}', '999999999999', '{number}');
+         INSERT INTO payments_in VALUES
+           ('{incoming}', ARRAY['102651000015', 'TESTCNBJ'], 'x', 'u'), ('{again}', ARRAY['999999999999'], '{number}', NULL);
          INSERT INTO entries (posting, account, amount_minor, currency, balance_after) VALUES
            ('{incoming}', 'nostro', -70, 'CNY', NULL), ('{incoming}', '{own}', 70, 'CNY', 70),
            ('{sent}', '{own}', -15, 'CNY', 55), ('{sent}', 'clearing', 15, 'CNY', NULL),

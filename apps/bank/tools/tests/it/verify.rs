@@ -122,7 +122,7 @@ fn injections() -> Vec<(&'static str, u8, String, Vec<Rule>)> {
                 UPDATE accounts SET balance_minor = 70 WHERE account = '{2}'", uuid(64), uuid(65), account(4, 7), uuid(62)),
             vec![Rule::ClearingMismatch],
         ),
-        ("from_nowhere", 1, "UPDATE payments_in SET transaction_id = 'B1' WHERE bank = '999999999999'".into(),
+        ("from_nowhere", 1, "UPDATE payments_in SET transaction_id = 'B1' WHERE bank_ids[1] = '999999999999'".into(),
             vec![Rule::ClearingMismatch]),
         // Debited and never credited.
         (
@@ -148,6 +148,17 @@ fn injections() -> Vec<(&'static str, u8, String, Vec<Rule>)> {
             UPDATE entries SET amount_minor = sign(amount_minor) * 150;
             UPDATE entries SET balance_after = 150 WHERE balance_after = 200".into(),
             vec![Rule::InTransitMismatch, Rule::TransferMismatch]),
+    ]
+}
+
+/// Further credits beside the fixture's incoming payment, which is in the first unit.
+fn payment_injections() -> Vec<(&'static str, u8, String, Vec<Rule>)> {
+    let credit = |values: &str| format!("INSERT INTO payments_in VALUES ('{}', {values})", uuid(98));
+    vec![
+        ("same_bank", 1, credit("ARRAY['TESTCNBJXXX'], 'x', NULL"), vec![Rule::DuplicatePayment]),
+        ("same_transaction", 2, credit("ARRAY['102651000015'], 'x', 'v'"), vec![Rule::DuplicatePayment]),
+        ("same_uetr", 2, credit("ARRAY['PCBCCNBJ'], 'y', 'U'"), vec![Rule::DuplicatePayment]),
+        ("other_bank", 2, credit("ARRAY['PCBCCNBJ'], 'x', NULL"), vec![]),
     ]
 }
 
@@ -210,7 +221,9 @@ async fn detects_every_injected_violation() {
     assert_eq!((counted.operations, counted.acknowledged, counted.rejected), (7, 4, 1));
     assert_eq!((counted.unknown_done, counted.unknown_not_done, counted.returned), (1, 1, 1));
 
-    for (name, unit, sql, mut expected) in injections().into_iter().chain(hold_injections()) {
+    for (name, unit, sql, mut expected) in
+        injections().into_iter().chain(hold_injections()).chain(payment_injections())
+    {
         let report = fixture.check(name, Some((unit, &sql)), &journal).await;
         let mut matches: Vec<_> = report.violations.iter().map(|violation| violation.rule).collect();
         matches.sort_unstable();

@@ -15,6 +15,7 @@ use crate::catalog::products::{self, Offer, default_product};
 use crate::common::chart::CENTRE;
 use crate::common::errors::customer_not_found;
 use crate::common::input;
+use crate::common::resolver::AccountResolver;
 use crate::common::rows::enum_from_text;
 use crate::engine::lookup::Account;
 use crate::operations::members;
@@ -90,7 +91,12 @@ pub(crate) struct OpenAccount {
 }
 
 impl OpenAccount {
-    pub(crate) fn new(customer: String, request: AccountRequest, require_kyc: bool) -> Result<Self, Problem> {
+    pub(crate) async fn new(
+        customer: String,
+        request: AccountRequest,
+        require_kyc: bool,
+        resolver: AccountResolver<'_>,
+    ) -> Result<Self, Problem> {
         let AccountRequest { currency, member, branch, limit_minor, product, cohort, interest_to } = request;
         let currency = input::currency(&currency)?;
         let product = product.unwrap_or_else(|| default_product(DEFAULT_PRODUCT_CLASS, currency));
@@ -103,7 +109,8 @@ impl OpenAccount {
             return Err(Problem::new(Code::RequestInvalid, detail));
         }
         let limit_minor = input::limit(limit_minor)?;
-        let interest_to = interest_to.as_deref().map(input::account).transpose()?;
+        let interest_to =
+            resolver.resolve_optional(interest_to.as_deref()).await.map_err(Failure::into_problem)?;
         Ok(Self {
             customer,
             member,

@@ -34,7 +34,7 @@ pub(crate) async fn receive(tx: &Transaction, message: &Message) -> Result<(), F
     }
     let credit: CreditMessage = serde_json::from_value(message.payload.clone())
         .map_err(|error| Failure::not_executed(Code::UnitUnavailable, error.to_string()))?;
-    let number = input::account(&message.to).map_err(Failure::Rejected)?;
+    let number = input::resolved_account(&message.to).map_err(Failure::Rejected)?;
     let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[number], 2).await?;
     read_conditions(tx, &mut accounts, &mut writer, 0).await?;
     let posting = arrival(&mut accounts, message.id, number, &credit).map_err(Failure::Rejected)?;

@@ -1,37 +1,48 @@
 //! Incoming interbank payments: each is credited exactly once or permanently rejected, and reported in a
 //! `pacs.002`.
+//!
+//! A payment first claims its references. The unit of the creditor's account then decides it, and keeps the outcome (ADR 0067).
 
-use dujiang_bank_domain::messages::common::Agent;
 use dujiang_bank_domain::messages::pacs008::{self, Transfer, Transfers};
-use dujiang_bank_domain::messages::status::{OriginalMessage, Outcome as PaymentStatus, Report};
+use dujiang_bank_domain::messages::status::{OriginalMessage, Report};
 use dujiang_bank_domain::messages::{DateWindow, MessageErrors};
 use dujiang_bank_domain::{AccountNumber, BankCode, Money};
-use dujiang_sdk::{
-    Code, Failure, Problem, RequestKey, StoredResponse, Transaction, TransactionBody, UnitContext,
-};
+use dujiang_sdk::{Code, Failure, Problem, RequestKey, Transaction, TransactionBody, UnitContext};
+use futures_util::future::join_all;
+use tokio_postgres::types::Json;
 use uuid::Uuid;
 
+use super::reference_claims;
 use super::status::payment_status;
 use crate::clearing::iso20022::{BankIdentity, deterministic_id, domestic_number, message_header, narrative};
+use crate::clearing::payment_identity::{PaymentIdentity, Relation, content_digest};
 use crate::common::clock::now_in_china;
-use crate::common::input;
+use crate::common::errors::internal_error;
+use crate::common::resolver::AccountResolver;
 use crate::engine::instruction::{InstructionResult, Receipt};
 use crate::ledger::details::PaymentDetails;
 use crate::ledger::internal_accounts::NOSTRO;
 use crate::ledger::locking::LockedAccounts;
-use crate::ledger::posting::{PostingKind, PostingState};
+use crate::ledger::posting::PostingKind;
 use crate::ledger::usage::read_conditions;
 use crate::ledger::writer::{Leg, NewPosting};
 
-/// Deduplicates by posting, because idempotency records expire; and by UETR, because a resent payment can name its bank differently
-/// or lack the `TxId`.
-const CREDITED: &str = "
-    SELECT posting, (account, amount_minor, currency) = ($3::text, $4::bigint, $5::text) AS is_same FROM postings
-    WHERE posting = coalesce((SELECT posting FROM postings WHERE peer_posting = $1), (SELECT posting FROM payments_in WHERE uetr = $2))";
+/// Payments of one message that claim their references at the same time.
+const CONCURRENT_CLAIMS_MAX: usize = 8;
+
+/// Serializes the deliveries of one content. The account's row cannot, because it may not exist.
+const LOCK_CONTENT: &str = "SELECT pg_advisory_xact_lock(1684826990, hashtext($1::uuid::text))";
+/// The earlier deliveries of the same content, an identical one first and then by age.
+const EARLIER: &str =
+    "SELECT identity, outcome FROM payment_outcomes WHERE content = $1 ORDER BY delivery <> $2, received_at";
+/// The update makes a replay's commit wait for the sync set.
+const RECORD: &str = "
+    INSERT INTO payment_outcomes (content, delivery, account, identity, outcome) VALUES ($1, $2, $3, $4, $5)
+    ON CONFLICT (content, delivery) DO UPDATE SET outcome = payment_outcomes.outcome";
 /// Another bank may take its cut-off before this one.
 const IS_EARLY: &str = "SELECT $1::date > due_through() + 1";
 const PAYER: &str = "
-    INSERT INTO payments_in (posting, bank, transaction_id, debtor_account, debtor, end_to_end_id, uetr)
+    INSERT INTO payments_in (posting, bank_ids, transaction_id, debtor_account, debtor, end_to_end_id, uetr)
     VALUES ($1, $2, $3, $4, $5, $6, $7)";
 
 /// Parses a `pacs.008`.
@@ -43,6 +54,7 @@ pub(crate) fn read(message: &[u8]) -> Result<Transfers, MessageErrors> {
 pub(crate) async fn credit_all(
     unit: &UnitContext,
     bank: &BankIdentity,
+    resolver: AccountResolver<'_>,
     message: &[u8],
     parsed: Result<Transfers, MessageErrors>,
 ) -> Result<Vec<u8>, Failure> {
@@ -58,129 +70,162 @@ pub(crate) async fn credit_all(
         }
     };
     let mut statuses = Vec::with_capacity(payments.transfers.len());
-    for transfer in &payments.transfers {
-        statuses.push(credit(unit, bank, transfer).await?);
+    for chunk in payments.transfers.chunks(CONCURRENT_CLAIMS_MAX) {
+        let claims =
+            join_all(chunk.iter().map(|transfer| Credit::claim(unit, bank, resolver, transfer))).await;
+        for claim in claims {
+            let result = match claim {
+                Err(Failure::Rejected(problem)) => Err(problem),
+                claim => Ok(unit.write(&claim?).await?),
+            };
+            statuses.push(payment_status(result));
+        }
     }
+
     let mut statuses = statuses.into_iter();
     let missing = || payment_status(Err(Failure::internal("a payment has no outcome").into_problem()));
     let report = Report::to_bank(message_header(), &payments, |_| statuses.next().unwrap_or_else(missing));
     report.write_pacs002().map_err(unwritable)
 }
 
-async fn credit(
-    unit: &UnitContext,
-    bank: &BankIdentity,
-    transfer: &Transfer,
-) -> Result<PaymentStatus, Failure> {
-    let credit = match Credit::of(unit, bank, transfer) {
-        Ok(credit) => credit,
-        Err(problem) => return Ok(payment_status(Err(problem))),
-    };
-    // Client keys cannot contain a space, so this cannot collide with one.
-    let key = format!("{} {}", pacs008::NAME, credit.payment.simple());
-    let amount = transfer.amount.to_string();
-    let key = RequestKey::new(key, &[credit.to.to_string().as_bytes(), amount.as_bytes()]);
-    let reply = match unit.once(&key, &credit).await {
-        Ok(reply) => reply,
-        Err(Failure::Rejected(problem)) if problem.code == Code::IdempotencyKeyReused => {
-            return Ok(payment_status(Err(problem)));
-        }
-        Err(failure) => return Err(failure),
-    };
-    let malformed =
-        |error: serde_json::Error| Failure::internal(format!("malformed recorded outcome: {error}"));
-    let body = reply.outcome.body();
-    let outcome = if reply.outcome.status() < 400 {
-        Ok(serde_json::from_str::<Receipt>(body).map_err(malformed)?)
-    } else {
-        Err(serde_json::from_str::<Problem>(body).map_err(malformed)?)
-    };
-    Ok(payment_status(Ok(InstructionResult { outcome, replayed: reply.replayed })))
-}
+/// The final outcome of a payment.
+type Outcome = Result<Receipt, Problem>;
 
+/// A delivery that holds the claims to its references.
 struct Credit<'a> {
-    /// Stable ID used for deduplication.
-    payment: Uuid,
+    identity: PaymentIdentity,
+    content: Uuid,
+    /// A digest of the identity and the content.
+    delivery: Uuid,
     to: AccountNumber,
     transfer: &'a Transfer,
 }
 
 impl<'a> Credit<'a> {
-    fn of(unit: &UnitContext, bank: &BankIdentity, transfer: &'a Transfer) -> Result<Self, Problem> {
-        let detail = "a payment needs a TxId or UETR for deduplication";
-        let payment = id(transfer).ok_or_else(|| Problem::new(Code::RequestInvalid, detail))?;
-        if bank.is(&transfer.creditor_agent) != Some(true) {
-            return Err(Problem::new(BankCode::CreditorBankInvalid, "CdtrAgt does not name this bank"));
-        }
-        let to = input::account(domestic_number(&transfer.creditor_account))?;
-        if !unit.unit().owns(to.slot()) {
-            return Err(Problem::new(
-                Code::UnitMoved,
-                format!(
-                    "the account is in another unit; send the message to /v1/accounts/{to}/pacs.008 as well"
-                ),
+    /// Resolves the creditor's account and claims the references. A rejection concerns only this payment.
+    async fn claim(
+        unit: &UnitContext,
+        bank: &BankIdentity,
+        resolver: AccountResolver<'_>,
+        transfer: &'a Transfer,
+    ) -> Result<Self, Failure> {
+        let Some(identity) = PaymentIdentity::of(transfer) else {
+            return Err(Failure::rejected(
+                Code::RequestInvalid,
+                "a payment needs a TxId or UETR for deduplication",
             ));
+        };
+        if bank.is(&transfer.creditor_agent) != Some(true) {
+            return Err(Failure::rejected(BankCode::CreditorBankInvalid, "CdtrAgt does not name this bank"));
         }
-        Ok(Self { payment, to, transfer })
-    }
-}
 
-/// Derives a stable ID from the debtor's bank and its transaction ID.
-fn id(transfer: &Transfer) -> Option<Uuid> {
-    Some(deterministic_id(&[&bank_id(&transfer.debtor_agent), transaction_id(transfer)?]))
-}
-
-fn transaction_id(transfer: &Transfer) -> Option<&String> {
-    transfer.transaction_id.as_ref().or(transfer.uetr.as_ref())
-}
-
-/// A bank's clearing member ID, BIC or LEI.
-fn bank_id(agent: &Agent) -> String {
-    let member = agent.clearing.as_ref().map(|clearing| clearing.member.clone());
-    member.or_else(|| agent.bic.clone()).or_else(|| agent.lei.clone()).unwrap_or_default()
-}
-
-impl TransactionBody for Credit<'_> {
-    type Output = StoredResponse;
-    async fn run(&self, tx: &Transaction) -> Result<StoredResponse, Failure> {
-        let (kind, state) = (PostingKind::PaymentIn, PostingState::Completed);
-        let (Transfer { amount, uetr, settled_on, .. }, to) = (self.transfer, self.to.to_string());
-        let currency = amount.currency.code();
-        if let Some(row) =
-            tx.query_opt(CREDITED, &[&self.payment, uetr, &to, &amount.minor, &currency]).await?
-        {
-            if !row.try_get::<_, bool>("is_same")? {
-                return Err(Failure::Rejected(RequestKey::reused()));
+        let number = domestic_number(&transfer.creditor_account);
+        let to = match resolver.resolve(number).await {
+            Err(rejection @ Failure::Rejected(_)) => {
+                // The sender refunds the payment, so it must stay rejected if the number is migrated later.
+                reference_claims::claim(unit, &identity, content_digest(transfer, number)).await?;
+                return Err(rejection);
             }
-            let receipt = Receipt { posting: row.try_get("posting")?, kind, state };
-            return StoredResponse::json(receipt.status(), &receipt);
+            result => result?,
+        };
+        if !unit.unit().owns(to.slot()) {
+            let detail = format!(
+                "the account is in another unit; send the message to /v1/accounts/{to}/pacs.008 as well"
+            );
+            return Err(Failure::rejected(Code::UnitMoved, detail));
         }
+
+        let content = content_digest(transfer, &to.to_string());
+        reference_claims::claim(unit, &identity, content).await?;
+
+        let references = serde_json::to_string(&identity).map_err(|error| internal_error(&error))?;
+        let delivery = deterministic_id(&[&references, &content.to_string()]);
+        Ok(Self { identity, content, delivery, to, transfer })
+    }
+
+    /// Posts the payment. A rejection precedes every write.
+    async fn post(&self, tx: &Transaction) -> Result<Receipt, Failure> {
+        let Transfer { amount, settled_on, creditor, remittance, .. } = self.transfer;
         if tx.query_one(IS_EARLY, &[settled_on]).await?.try_get(0)? {
             let detail = format!("the settlement date {settled_on} is later than the next business day");
             return Err(Failure::rejected(BankCode::DayRejected, detail));
         }
-        let amount = *amount;
+
         let (mut accounts, mut writer) = LockedAccounts::lock(tx, &[self.to], 2).await?;
         read_conditions(tx, &mut accounts, &mut writer, 0).await?;
         let account = accounts.get(self.to).map_err(Failure::Rejected)?;
-        account.require_holder(self.transfer.creditor.name.as_deref()).map_err(Failure::Rejected)?;
+        account.require_holder(creditor.name.as_deref()).map_err(Failure::Rejected)?;
         account.require_currency(amount.currency).map_err(Failure::Rejected)?;
         let leg = account.credit(amount.minor).map_err(Failure::Rejected)?;
-        let text = narrative(&self.transfer.remittance);
-        let details = Some(Box::new(PaymentDetails {
-            remittance: self.transfer.remittance.clone(),
-            ..PaymentDetails::default()
-        }));
-        let draft = NewPosting::new(Uuid::now_v7(), kind, &to, amount, &text);
-        let receipt = Receipt { posting: draft.posting, kind, state };
-        let legs = vec![Leg::internal(NOSTRO, Money::new(-amount.minor, amount.currency)), leg];
-        writer.post(tx, vec![NewPosting { peer: Some(self.payment), details, legs, ..draft }]).await?;
-        let Transfer { debtor_agent, debtor_account, debtor, end_to_end_id, .. } = self.transfer;
-        let (bank, debtor) = (bank_id(debtor_agent), debtor.name.as_deref().unwrap_or_default());
-        let number = debtor_account.id.number();
-        let reference = transaction_id(self.transfer);
-        tx.query(PAYER, &[&receipt.posting, &bank, &reference, &number, &debtor, end_to_end_id, uetr])
-            .await?;
-        StoredResponse::json(receipt.status(), &receipt)
+
+        let details = PaymentDetails { remittance: remittance.clone(), ..PaymentDetails::default() };
+        let posting = NewPosting {
+            peer: Some(self.delivery),
+            details: Some(Box::new(details)),
+            legs: vec![Leg::internal(NOSTRO, Money::new(-amount.minor, amount.currency)), leg],
+            ..NewPosting::new(
+                Uuid::now_v7(),
+                PostingKind::PaymentIn,
+                &self.to.to_string(),
+                *amount,
+                &narrative(remittance),
+            )
+        };
+        let receipt = Receipt::of(&posting);
+        writer.post(tx, vec![posting]).await?;
+
+        self.store_payer(tx, receipt.posting).await?;
+        Ok(receipt)
+    }
+
+    async fn store_payer(&self, tx: &Transaction, posting: Uuid) -> Result<(), Failure> {
+        let Transfer { debtor_account, debtor, end_to_end_id, .. } = self.transfer;
+        let PaymentIdentity { transaction_id, uetr, .. } = &self.identity;
+        let bank_ids = self.identity.bank_ids();
+        let reference = transaction_id.as_ref().or(uetr.as_ref());
+        let account = debtor_account.id.number();
+        let name = debtor.name.as_deref().unwrap_or_default();
+
+        tx.query(PAYER, &[&posting, &bank_ids, &reference, &account, &name, end_to_end_id, uetr])
+            .await
+            .map(drop)
+    }
+
+    /// Stores the outcome under this delivery's references, of which a repeated delivery can have more than the first.
+    async fn record(&self, tx: &Transaction, outcome: &Outcome) -> Result<(), Failure> {
+        let account = self.to.to_string();
+        tx.query(RECORD, &[&self.content, &self.delivery, &account, &Json(&self.identity), &Json(outcome)])
+            .await
+            .map(drop)
+    }
+}
+
+impl TransactionBody for Credit<'_> {
+    type Output = InstructionResult;
+    async fn run(&self, tx: &Transaction) -> Result<InstructionResult, Failure> {
+        tx.query(LOCK_CONTENT, &[&self.content]).await?;
+
+        let mut is_ambiguous = false;
+        for row in tx.query(EARLIER, &[&self.content, &self.delivery]).await? {
+            let Json(earlier) = row.try_get("identity")?;
+            match self.identity.relation(&earlier) {
+                Relation::Same => {
+                    let Json(outcome) = row.try_get("outcome")?;
+                    self.record(tx, &outcome).await?;
+                    return Ok(InstructionResult { outcome, replayed: true });
+                }
+                Relation::Ambiguous => is_ambiguous = true,
+                Relation::Distinct => {}
+            }
+        }
+
+        let posted =
+            if is_ambiguous { Err(Failure::Rejected(RequestKey::reused())) } else { self.post(tx).await };
+        let outcome = match posted {
+            Err(Failure::Rejected(problem)) => Err(problem),
+            posted => Ok(posted?),
+        };
+        self.record(tx, &outcome).await?;
+        Ok(InstructionResult { outcome, replayed: false })
     }
 }

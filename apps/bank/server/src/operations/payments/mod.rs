@@ -7,6 +7,7 @@ pub(crate) mod holds;
 pub(crate) mod interbank_in;
 pub(crate) mod interbank_out;
 pub(crate) mod recalls;
+pub(crate) mod reference_claims;
 mod returns;
 pub(crate) mod reversals;
 pub(crate) mod status;

@@ -226,8 +226,8 @@ fn hostile(valid: &Value) -> Vec<Value> {
     sets.iter().flat_map(|set| set.as_array().unwrap().clone()).collect()
 }
 
-/// Copies of a JSON value, each with one field at any depth replaced by a hostile value.
-fn mutations(valid: &Value) -> Vec<Value> {
+/// Copies of a JSON value, each with one field at any depth replaced by one of its `replacements`.
+fn mutations(valid: &Value, replacements: fn(&Value) -> Vec<Value>) -> Vec<Value> {
     let pointers: Vec<String> = match valid {
         Value::Object(fields) => fields.keys().map(|name| format!("/{name}")).collect(),
         Value::Array(items) if !items.is_empty() => vec!["/0".into()],
@@ -236,7 +236,7 @@ fn mutations(valid: &Value) -> Vec<Value> {
     let mut all = Vec::new();
     for pointer in pointers {
         let field = valid.pointer(&pointer).unwrap();
-        for replacement in hostile(field).into_iter().chain(mutations(field)) {
+        for replacement in replacements(field).into_iter().chain(mutations(field, replacements)) {
             let mut copy = valid.clone();
             *copy.pointer_mut(&pointer).unwrap() = replacement;
             all.push(copy);
@@ -273,7 +273,7 @@ fn hostile_requests(fixture: &Fixture, endpoint: &Endpoint) -> Vec<(String, Valu
             assert!(endpoint.input.get(name).is_some(), "endpoints.txt: {route} lacks the field {name}");
         }
     }
-    let inputs = endpoint.input.as_str().map_or_else(|| mutations(&endpoint.input), xml_mutations);
+    let inputs = endpoint.input.as_str().map_or_else(|| mutations(&endpoint.input, hostile), xml_mutations);
     let mut requests: Vec<_> = inputs.into_iter().map(|input| (route.to_owned(), input)).collect();
     for parameter in operation["parameters"].as_array().into_iter().flatten() {
         let name = parameter["name"].as_str().unwrap();
@@ -316,4 +316,50 @@ async fn hostile_input_never_causes_5xx() {
         log.lines().filter(|line| line.contains("defect") || line.contains("panicked")).map(str::to_owned),
     );
     assert!(failures.is_empty(), "{}", failures.join("\n"));
+}
+
+/// An account number whose check digit is wrong.
+const MISTYPED: &str = "000000000000000000";
+
+/// Copies of an input, each with [`MISTYPED`] in one field that could take an account number.
+fn mistyped_inputs(input: &Value) -> Vec<Value> {
+    let Some(xml) = input.as_str() else {
+        return mutations(input, |field| {
+            Vec::from_iter((field.is_string() || field.is_null()).then(|| json!(MISTYPED)))
+        });
+    };
+    let ids = xml.match_indices("</Id>").map(|(end, _)| (xml[..end].rfind('>').unwrap() + 1, end));
+    ids.map(|(start, end)| json!([&xml[..start], MISTYPED, &xml[end..]].concat())).collect()
+}
+
+/// Finds the fields that take an account number by their complaint about a check digit, so a new one is found too.
+#[tokio::test]
+async fn every_account_number_field_resolves_legacy_numbers() {
+    let fixture = Fixture::new().await;
+    let world = &fixture.world;
+    let payee = world.account(0, 1_000, 0).await;
+    let mut found = Vec::new();
+
+    for endpoint in &fixture.endpoints {
+        let token = if endpoint.allowed.contains('M') { tokens::DEFAULT.clone() } else { token_of("sun") };
+        for input in mistyped_inputs(&endpoint.input) {
+            let (_, response) = fixture.call(&token, endpoint, endpoint.route, &input).await;
+            if !response.contains("check digit of the account number") {
+                continue;
+            }
+
+            let alias = format!("621033{:013}", found.len());
+            world.set_alias(&alias, &payee, "live").await;
+            let input = serde_json::from_str(&input.to_string().replace(MISTYPED, &alias)).unwrap();
+            let (status, response) = fixture.call(&token, endpoint, endpoint.route, &input).await;
+            let is_unknown =
+                ["18 digits", "account.not_found", "RJCT"].iter().any(|error| response.contains(error));
+            assert!(status < 500 && !is_unknown, "{} {input}: {response}", endpoint.route);
+            wait_for("the lookup", || async { world.gateway.has_resolved(&alias).then_some(()) }).await;
+            found.push(endpoint.route.rsplit('/').next().unwrap());
+        }
+    }
+
+    let expected = "accounts transfers bulk-transfers bulk-transfers pain.001 pain.001 pacs.008 exchanges capture release state";
+    assert_eq!(found.join(" "), expected);
 }

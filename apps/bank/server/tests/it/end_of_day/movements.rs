@@ -193,7 +193,7 @@ async fn maximum_balance_applies_to_all_credits() {
     };
     pay_back(100_001).await;
     wait_for("it is rejected", || async {
-        let sql = "SELECT FROM dujiang_idempotency WHERE key LIKE 'pacs.008%' AND status = 422";
+        let sql = "SELECT FROM payment_outcomes WHERE outcome #>> '{Err,status}' = '422'";
         admin.query_opt(sql, &[]).await.unwrap().map(drop)
     })
     .await;

@@ -12,6 +12,7 @@ use axum::extract::{Request, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
 use axum::serve::Listener;
+use dujiang_api::import::is_alias;
 use dujiang_api::{Slot, SlotRange};
 use dujiang_bank_domain::AccountNumber;
 use dujiang_pki::{Acceptor, AllowedPeers, Role};
@@ -37,6 +38,8 @@ struct Shared {
     faults: RwLock<Faults>,
     count: AtomicU32,
     messages: AtomicU32,
+    /// The legacy numbers that were looked up.
+    aliases: RwLock<Vec<String>>,
     /// While true, messages wait in the gateway.
     is_stalled: tokio::sync::watch::Sender<bool>,
 }
@@ -152,6 +155,11 @@ impl Gateway {
         self.shared.messages.load(Ordering::Relaxed)
     }
 
+    /// Whether a legacy number was looked up in the directory.
+    pub(crate) fn has_resolved(&self, alias: &str) -> bool {
+        self.shared.aliases.read().unwrap().iter().any(|resolved| resolved == alias)
+    }
+
     /// Returns an unused customer ID that routes to `unit`.
     pub(crate) fn customer_of(&self, unit: &str) -> String {
         let slots = self.shared.routes.read().unwrap()[unit].slots;
@@ -240,14 +248,37 @@ fn slot(path: &str) -> Option<Slot> {
     let mut segments = path.trim_start_matches('/').split('/');
     let (_v1, kind, key) = (segments.next()?, segments.next()?, segments.next()?);
     match kind {
-        "customers" | "products" | "rates" | "members" => Some(slot_of(key.as_bytes())),
+        "customers" | "products" | "rates" | "members" | "aliases" => Some(slot_of(key.as_bytes())),
         "accounts" | "messages" => key.parse().ok().map(AccountNumber::slot),
         _ => None,
     }
 }
 
-async fn forward(State((shared, http)): State<(Arc<Shared>, reqwest::Client)>, request: Request) -> Response {
+/// Replaces a migrated legacy number in the path by its account, and forwards the request.
+async fn forward(
+    State((shared, http)): State<(Arc<Shared>, reqwest::Client)>,
+    mut request: Request,
+) -> Response {
+    let path = request.uri().path().to_owned();
+    if let ["", "v1", kind @ ("accounts" | "messages"), key, ..] = path.split('/').collect::<Vec<_>>()[..]
+        && is_alias(key, 18)
+    {
+        let lookup =
+            Request::get(format!("/v1/aliases/{key}?prefix=/v1/{kind}/")).body(Body::empty()).unwrap();
+        let body =
+            to_bytes(send_to_unit(&shared, &http, lookup).await.into_body(), usize::MAX).await.unwrap();
+        if let Some(account) = serde_json::from_slice::<Value>(&body).unwrap_or_default()["key"].as_str() {
+            *request.uri_mut() = request.uri().to_string().replacen(key, account, 1).parse().unwrap();
+        }
+    }
+    send_to_unit(&shared, &http, request).await
+}
+
+async fn send_to_unit(shared: &Shared, http: &reqwest::Client, request: Request) -> Response {
     let (parts, body) = request.into_parts();
+    if let Some(alias) = parts.uri.path().strip_prefix("/v1/aliases/") {
+        shared.aliases.write().unwrap().push(alias.to_owned());
+    }
     let path = parts.uri.path_and_query().unwrap().as_str().to_owned();
     let (unit, route) = {
         let routes = shared.routes.read().unwrap();

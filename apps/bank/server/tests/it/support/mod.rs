@@ -202,6 +202,18 @@ impl World {
         account
     }
 
+    /// Gives an account a legacy number, in an import of that name and in that state.
+    pub(crate) async fn set_alias(&self, number: &str, account: &str, state: &str) {
+        let sql = format!(
+            "INSERT INTO imports (import_id, state) VALUES ('{number}', '{state}')
+                ON CONFLICT (import_id) DO UPDATE SET state = excluded.state;
+            INSERT INTO legacy_numbers (number, account, import_id) VALUES ('{number}', '{account}', '{number}') ON CONFLICT DO NOTHING"
+        );
+        let slot = usize::from(dujiang_routing::slot_of(number.as_bytes()).get());
+        let unit = &self.units[slot * self.units.len() / 16_384];
+        unit.postgres.admin().await.batch_execute(&sql).await.unwrap();
+    }
+
     pub(crate) async fn transfer(&self, key: &str, from: &str, to: &str, minor: i64) -> ApiResponse {
         let body = serde_json::json!({"to": to, "amount": amount(minor)});
         self.post(&format!("/v1/accounts/{from}/transfers"), key, body).await

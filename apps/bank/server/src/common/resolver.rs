@@ -1,0 +1,101 @@
+//! Resolves every account number in a request body or a payment message, which may be the bank's own or a legacy number.
+//!
+//! Gateways resolve the number in a path from the same directory (ADR 0066).
+
+use std::collections::{BTreeSet, HashMap};
+
+use dujiang_api::import::AliasTarget;
+use dujiang_bank_domain::{AccountNumber, BankCode};
+use dujiang_sdk::{Failure, Problem, UnitContext};
+use futures_util::future::join_all;
+
+use super::input;
+use super::rows::parse_account_number;
+
+/// Concurrent directory lookups of one request.
+const LOOKUPS_MAX: usize = 32;
+
+/// A well-formed account number.
+pub(crate) enum AccountReference<'a> {
+    Own(AccountNumber),
+    /// An account or card number of the legacy system, whether or not it is migrated.
+    Legacy(&'a str),
+}
+
+/// Resolves account numbers on behalf of one unit.
+#[derive(Clone, Copy)]
+pub(crate) struct AccountResolver<'a> {
+    unit: &'a UnitContext,
+    legacy_lengths: &'a [usize],
+}
+
+impl<'a> AccountResolver<'a> {
+    pub(crate) fn new(unit: &'a UnitContext, legacy_lengths: &'a [usize]) -> Self {
+        Self { unit, legacy_lengths }
+    }
+
+    /// Validates a number without a lookup. That suffices for the payee of a transfer, whose message a gateway routes.
+    pub(crate) fn parse(self, number: &str) -> Result<AccountReference<'_>, Problem> {
+        if self.legacy_lengths.contains(&number.len()) && input::legacy_number(number).is_ok() {
+            return Ok(AccountReference::Legacy(number));
+        }
+        input::resolved_account(number).map(AccountReference::Own)
+    }
+
+    /// Returns the bank's own number. Rejects a malformed number, and a legacy number that is not migrated.
+    /// Any other failure is temporary, such as during the account's cutover.
+    pub(crate) async fn resolve(self, number: &str) -> Result<AccountNumber, Failure> {
+        if let AccountReference::Own(account) = self.parse(number).map_err(Failure::Rejected)? {
+            return Ok(account);
+        }
+
+        match Box::pin(self.unit.resolve_alias(number)).await? {
+            AliasTarget::Key(account) => parse_account_number(&account),
+            AliasTarget::Legacy => {
+                let detail = format!(
+                    "no migrated account has the number {number}; check it, or use the legacy system"
+                );
+                Err(Failure::rejected(BankCode::AccountNotFound, detail))
+            }
+        }
+    }
+
+    /// Like [`Self::resolve`], for an optional field.
+    pub(crate) async fn resolve_optional(
+        self,
+        number: Option<&str>,
+    ) -> Result<Option<AccountNumber>, Failure> {
+        match number {
+            Some(number) => self.resolve(number).await.map(Some),
+            None => Ok(None),
+        }
+    }
+
+    /// Resolves the numbers of a file or batch. A rejection concerns only its own number.
+    pub(crate) async fn resolve_all(self, numbers: BTreeSet<&str>) -> Result<ResolvedAccounts, Failure> {
+        let numbers = Vec::from_iter(numbers);
+        let mut resolved = HashMap::with_capacity(numbers.len());
+
+        for chunk in numbers.chunks(LOOKUPS_MAX) {
+            let results = join_all(chunk.iter().map(|number| self.resolve(number))).await;
+            for (&number, result) in chunk.iter().zip(results) {
+                let account = match result {
+                    Err(Failure::Rejected(problem)) => Err(problem),
+                    result => Ok(result?),
+                };
+                resolved.insert(number.to_owned(), account);
+            }
+        }
+        Ok(ResolvedAccounts(resolved))
+    }
+}
+
+/// The result of [`AccountResolver::resolve_all`].
+pub(crate) struct ResolvedAccounts(HashMap<String, Result<AccountNumber, Problem>>);
+
+impl ResolvedAccounts {
+    pub(crate) fn get(&self, number: &str) -> Result<AccountNumber, Problem> {
+        let omitted = || Err(Failure::internal("an account number was not resolved").into_problem());
+        self.0.get(number).cloned().unwrap_or_else(omitted)
+    }
+}
