@@ -118,9 +118,9 @@ fn injections() -> Vec<(&'static str, u8, String, Vec<Rule>)> {
             format!("INSERT INTO postings VALUES ('{0}', 'payment_in', 'completed', '{2}', NULL, 20, 'CNY', '', NULL, '{1}');
                 INSERT INTO entries (posting, account, amount_minor, currency, balance_after) VALUES
                   ('{0}', 'nostro', -20, 'CNY', NULL), ('{0}', '{2}', 20, 'CNY', 70);
-                INSERT INTO payments_in SELECT '{0}', bank, transaction_id FROM payments_in WHERE posting = '{3}';
+                INSERT INTO payments_in SELECT '{0}', bank_ids, transaction_id FROM payments_in WHERE posting = '{3}';
                 UPDATE accounts SET balance_minor = 70 WHERE account = '{2}'", uuid(64), uuid(65), account(4, 7), uuid(62)),
-            vec![Rule::ClearingMismatch],
+            vec![Rule::ClearingMismatch, Rule::DuplicatePayment],
         ),
         ("from_nowhere", 1, "UPDATE payments_in SET transaction_id = 'B1' WHERE bank_ids[1] = '999999999999'".into(),
             vec![Rule::ClearingMismatch]),

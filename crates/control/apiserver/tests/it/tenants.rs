@@ -235,7 +235,7 @@ async fn invoices_are_issued_once_and_corrected_by_new_lines() {
     let (mut server, _) = start().await;
     let last: Month = "2099-01".parse().unwrap();
 
-    // Billing time never goes back, so it stands still at a future time, and no month ends during the test.
+    // Billing time resumes from a stored time in the future, so no month ends during the test.
     server.kill();
     let store = server.open_store().await;
     let clock = Txn::new().put("billing/clock", (last.seconds().end + 3_600).to_string());
