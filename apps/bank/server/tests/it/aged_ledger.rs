@@ -143,6 +143,7 @@ async fn ten_years_cost_as_much_as_two_months() {
         let grown = old.buffers.iter().filter_map(|(sql, after)| {
             // A background job may not have had its turn in both runs.
             let before = young.buffers.get(sql)?;
+            println!("{before} -> {after}: {:.100}", sql.trim().replace('\n', " "));
             (*after > before * GROWTH_MAX + BUFFERS_IGNORED)
                 .then(|| format!("{before} -> {after} buffers: {sql}"))
         });

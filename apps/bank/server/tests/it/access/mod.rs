@@ -10,7 +10,7 @@ use crate::exchange::open_sibling;
 use crate::messages::{file, instruction, open_day, status_codes, transfer};
 use crate::officers::{approve, officer_from_row, post, send, staff, staff_second_member, token_of};
 use crate::parties::{card, person};
-use crate::support::{World, amount, fresh_key, invariants, tokens, wait_for};
+use crate::support::{World, amount, fresh_key, future_day, invariants, tokens, wait_for};
 
 const DENIED: (u16, &str) = (403, "identity.forbidden");
 
@@ -145,8 +145,7 @@ async fn third_party_access_requires_mandate() {
     };
     assert_eq!(attempt().await, (403, 403));
     assert_eq!(pain(&world, &token, route, 10).await, (Status::Rejected, "AG01".into()));
-    let tomorrow = open_day(&world).await.tomorrow().unwrap();
-    let future = file("2", vec![instruction("i", &other, tomorrow, vec![transfer(0, &own, 1)])]);
+    let future = file("2", vec![instruction("i", &other, future_day(), vec![transfer(0, &own, 1)])]);
     let (status, _) =
         world.gateway.with_token(&token).document(&at(&own, "/pain.001"), Some(future.into())).await;
     assert_eq!(status, 403, "it must not be reported as accepted");
