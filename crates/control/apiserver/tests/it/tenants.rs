@@ -233,6 +233,7 @@ async fn expired_environment_takes_its_resources() {
 #[tokio::test(flavor = "multi_thread")]
 async fn invoices_are_issued_once_and_corrected_by_new_lines() {
     let (mut server, _) = start().await;
+    server.wait_for("/v1/billing/costs", |costs| costs["tenants"]["emei"].is_string()).await;
     let last: Month = "2099-01".parse().unwrap();
 
     // Billing time resumes from a stored time in the future, so no month ends during the test.
@@ -245,7 +246,6 @@ async fn invoices_are_issued_once_and_corrected_by_new_lines() {
     drop(store);
     server.restart().await;
 
-    server.wait_for("/v1/billing/costs", |costs| costs["tenants"]["emei"].is_string()).await;
     let (start, name) = (last.seconds().start, format!("emei-{last}"));
     let (payer, resource, scope) =
         ("emei".to_owned(), "machines/emei-web-dev-web".to_owned(), "emei-web-dev".to_owned());
