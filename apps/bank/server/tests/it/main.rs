@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod access;
+mod aged_ledger;
 mod api;
 mod batching;
 mod catalog;
@@ -15,6 +16,7 @@ mod fence;
 mod first_day;
 mod general_ledger;
 mod holds;
+mod incoming_payments;
 mod ledger;
 mod messages;
 mod officers;
