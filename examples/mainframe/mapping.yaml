@@ -12,6 +12,13 @@ lookups:
     values: { "1001": "100102", "1132": "113201", "1303": "130302", "2011": "201101", "2012": "201102", "2231": "223101", "2232": "223102" }
   card-holder: { dataset: MASTER, when: { "${ACCOUNT-TYPE}": C }, key: "${CARD-NUMBER}", value: "${CUSTOMER-ID}/${ACCOUNT-NUMBER}" }
 
+# Each item is summed over its whole dataset, without the rules below, and compared with what the bank holds.
+control_totals:
+  balances: { items: [MASTER.BALANCE], fields: [account.balance, time-deposit.balance, loan.balance] }
+  interest: { items: [MASTER.ACCRUED-INTEREST], fields: [account.accrued_interest, time-deposit.accrued_interest, loan.accrued_interest] }
+  holds: { items: [MASTER.HOLD-AMOUNT], fields: [hold.amount] }
+  ledger: { items: [LEDGER.LEDGER-BALANCE], fields: [ledger.balance] }
+
 records:
   - type: customer
     dataset: CUSTOMERS
@@ -52,7 +59,7 @@ records:
       method: equal_instalments
   - type: hold
     dataset: MASTER
-    when: { "${HOLD-AMOUNT|abs}": "!0" }
+    when: { "${ACCOUNT-TYPE}": C, "${HOLD-AMOUNT}": "!0" }
     fields:
       customer: ${CUSTOMER-ID}
       account: ${ACCOUNT-NUMBER}
@@ -60,7 +67,7 @@ records:
       amount: ${HOLD-AMOUNT}
       currency: CNY
       last_day: ${HOLD-LAST-DAY|date:%Y%m%d}
-  - type: number  # a card; an account's own number is implied
+  - type: number  # a card; an account reserves its own number
     dataset: MASTER
     when: { "${ACCOUNT-TYPE}": C }
     fields: { number: "${CARD-NUMBER}", account: "${ACCOUNT-NUMBER}", customer: "${CUSTOMER-ID}" }

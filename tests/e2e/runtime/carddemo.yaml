@@ -21,6 +21,9 @@ lookups:
   holder: { dataset: CARDXREF, key: "${ACCT-ID}", value: "${CUST-ID}" }
   account: { dataset: CARDXREF, key: "${CARD}", value: "${CUST-ID}/${ACCT-ID}" }
   outcome: { dataset: DALYREJS, key: "${TRAN-ID}", value: "${REASON}", values: { "*": posted } }
+control_totals:
+  balances: { items: [ACCTDATA.BALANCE], fields: [account.balance] }
+  ledger: { items: [LEDGER.BALANCE], fields: [ledger.balance] }
 records:
   - { type: customer, dataset: CUSTDATA, fields: { customer: "${CUST-ID}", name: "${FIRST-NAME} ${LAST-NAME}" } }
   - type: account

@@ -124,7 +124,7 @@ class Imports(MigrationCase):
         self.call_legacy("POST", "demo/0004/batch")
         (delta, newer), (closing, _) = self.extract("delta", int(position)), self.extract("closing")
         dujiang(*self.job("reconcile", closing), status=EXIT_FAILED)
-        self.assertEqual({row["field"] for row in self.rows("breaks.csv")}, {"balance"})
+        self.assertEqual({row["field"] for row in self.rows("breaks.csv")}, {"balance", "balances", "ledger"})
         for _ in range(2):
             dujiang(*self.job("load", delta, "--delta", "--position", newer))
         dujiang(*self.job("reconcile", closing))
@@ -159,6 +159,8 @@ class CardDemo(MigrationCase):
         (export := self.directory / "export.yaml").write_text(mapping.read_text().replace("dataset: ACCTDATA", 'dataset: EXPORT\n    when: { "${KIND}": A }'))
         self.assertRegex(dujiang(*self.job("reconcile", opening, mapping=export), status=EXIT_FAILED), "-11583.00 +-12269.00 +-686.00")
         self.assertEqual([(int(row["key"][-11:]), row["difference"]) for row in self.rows("breaks.csv")], [(1, "-194.00"), (50, "-492.00")])
+        self.assertIn("is not reconciled", dujiang(*self.job("parallel-run", opening, mapping=mapping), status=EXIT_FAILED))
+        dujiang(*self.job("reconcile", opening, mapping=mapping))
 
         # The legacy rule counts a refund against the limit. The bank tests the balance.
         records = lambda name, size: re.findall(b"(?s).{%d}" % size, (opening / name).read_bytes())

@@ -6,6 +6,13 @@ CREATE TABLE imports (
         CHECK (state IN ('loading', 'held', 'live', 'draining', 'sealed', 'returned', 'discarded')),
     -- The position of the newest extract in the legacy system's log.
     extract_position bigint NOT NULL DEFAULT 0,
+    -- The number of batches taken, and whether a clean reconciliation covers all of them.
+    revision bigint NOT NULL DEFAULT 0,
+    is_reconciled boolean NOT NULL DEFAULT false,
+    -- The digest of a delta, if every batch since the last clean reconciliation came from it.
+    unreconciled_delta text COLLATE "C",
+    -- Whether it was reconciled while held, after which it takes no batch.
+    is_final boolean NOT NULL DEFAULT false,
     -- Entries up to this number are in import_totals.
     totaled_through bigint NOT NULL DEFAULT nextval('entry_number'),
     -- After a final state: the last account that was emptied and closed, and whether all were.
@@ -20,7 +27,9 @@ CREATE VIEW fenced_imports AS SELECT import_id FROM imports WHERE state NOT IN (
 CREATE TABLE legacy_numbers (
     number text COLLATE "C" PRIMARY KEY,
     account text COLLATE "C" NOT NULL,
-    import_id text COLLATE "C" NOT NULL
+    import_id text COLLATE "C" NOT NULL,
+    -- Unlike a card, an account's own number cannot move to another account of its import.
+    is_account_number boolean NOT NULL DEFAULT false
 );
 
 -- Idempotency keys of requests that the legacy system has executed. Their retries are routed to it.

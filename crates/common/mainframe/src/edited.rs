@@ -35,6 +35,11 @@ impl EditedPicture {
         (0..self.symbols.len()).filter(|index| self.is_digit(*index)).count()
     }
 
+    /// The digits that are printed even if they are leading zeros.
+    pub(crate) fn unsuppressed_digits(&self) -> usize {
+        self.symbols.iter().filter(|symbol| **symbol == '9').count()
+    }
+
     pub(crate) fn decimals(&self) -> usize {
         (0..self.symbols.len())
             .skip_while(|index| !".V".contains(self.symbols[*index]))

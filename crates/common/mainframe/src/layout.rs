@@ -7,7 +7,7 @@ use std::vec::IntoIter;
 use serde::Serialize;
 
 use crate::field::FieldType;
-use crate::number::{Number, Representation};
+use crate::number::{Number, NumberFormat, Representation};
 use crate::parser::{Entry, FILLER, entries};
 use crate::picture::{Description, SIZE_MAX};
 use crate::source::{CopybookError, expand};
@@ -97,6 +97,9 @@ pub struct LayoutRow {
     pub kind: &'static str,
     /// Its picture, and its clauses that affect the layout.
     pub clauses: String,
+    /// Its digits, if it has a numeric picture.
+    #[serde(skip)]
+    pub number: Option<NumberFormat>,
 }
 
 struct Builder {
@@ -262,6 +265,7 @@ fn renaming(root: &Item, entry: &Entry) -> Option<LayoutRow> {
         offset,
         length,
         kind: "renames",
+        number: None,
         clauses: describe(&entry.ranges),
     })
 }
@@ -289,6 +293,10 @@ fn add_rows(item: &Item, depth: usize, rows: &mut Vec<LayoutRow>) {
         length: item.size,
         kind,
         clauses,
+        number: match &item.field {
+            Some(FieldType::Number(number)) => Some(number.number_format()),
+            _ => None,
+        },
     };
     rows.push(row.clone());
     for Entry { level, name, ranges, .. } in &item.conditions {
@@ -297,6 +305,7 @@ fn add_rows(item: &Item, depth: usize, rows: &mut Vec<LayoutRow>) {
             depth: depth + 1,
             name: name.clone(),
             kind: "condition",
+            number: None,
             clauses: describe(ranges),
             ..row
         });

@@ -23,6 +23,7 @@ pub use code_page::{CCSIDS, CodePage};
 pub use codec::{Codec, CodecOptions, FieldError};
 pub use framing::{Framing, RecordFormat};
 pub use layout::{Layout, LayoutRow, find_member};
+pub use number::NumberFormat;
 pub use source::CopybookError;
 pub use stream::{
     DecodeObserver, OutputFormat, Reject, StreamError, Totals, decode, encode, for_each_record,

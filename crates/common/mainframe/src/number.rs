@@ -30,11 +30,28 @@ pub(crate) struct Number {
     pub(crate) representation: Representation,
 }
 
+/// The digits that a numeric picture prescribes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum NumberFormat {
+    /// An integer with leading zeros up to this width: 12 for `9(12)`, and 1 for `ZZ9`.
+    Integer(usize),
+    /// A number with this many decimal places.
+    Fraction(usize),
+}
+
 fn digit(nibble: u8) -> Result<i128, &'static str> {
     if nibble <= 9 { Ok(nibble.into()) } else { Err("a digit is invalid") }
 }
 
 impl Number {
+    pub(crate) fn number_format(&self) -> NumberFormat {
+        match (usize::try_from(self.scale), &self.representation) {
+            (Ok(places @ 1..), _) => NumberFormat::Fraction(places),
+            (_, Representation::Edited(picture)) => NumberFormat::Integer(picture.unsuppressed_digits()),
+            _ => NumberFormat::Integer(self.digits as usize),
+        }
+    }
+
     pub(crate) fn size(&self) -> usize {
         let digits = self.digits as usize;
         match &self.representation {

@@ -1,6 +1,7 @@
 //! Exact decimal numbers with up to 12 decimals.
 
 use std::fmt;
+use std::iter::Sum;
 use std::ops::{AddAssign, Sub};
 
 const DECIMALS: usize = 12;
@@ -49,6 +50,12 @@ impl Decimal {
 impl AddAssign for Decimal {
     fn add_assign(&mut self, other: Self) {
         self.0 = self.0.saturating_add(other.0);
+    }
+}
+
+impl Sum for Decimal {
+    fn sum<I: Iterator<Item = Self>>(numbers: I) -> Self {
+        Self(numbers.fold(0, |sum, number| sum.saturating_add(number.0)))
     }
 }
 

@@ -1,4 +1,4 @@
-//! The error that ends a pass. A single bad record is a rejection instead.
+//! The error that ends a pass. That of a single record becomes a rejection instead.
 
 /// An invalid mapping, an unreadable dataset, or a failure of the other side.
 #[derive(Debug, Clone, thiserror::Error)]
@@ -8,5 +8,11 @@ pub struct Error(pub String);
 impl From<String> for Error {
     fn from(message: String) -> Self {
         Self(message)
+    }
+}
+
+impl From<Error> for String {
+    fn from(error: Error) -> Self {
+        error.0
     }
 }

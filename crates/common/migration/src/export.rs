@@ -4,9 +4,10 @@ use dujiang_mainframe::encode;
 use serde_json::{Map, Value};
 
 use crate::error::Error;
+use crate::items::Values;
 use crate::mapping::{Mapping, parse_fields};
 use crate::target::Target;
-use crate::template::{Tables, Values};
+use crate::template::Tables;
 
 /// The dataset of the mapping's `fallback`, and its number of records. A change that the layout cannot hold is an error.
 pub async fn export(mapping: &Mapping, target: &Target) -> Result<(Vec<u8>, u64), Error> {

@@ -3,10 +3,13 @@
 //! It knows no application. A [`Mapping`] names the fields, and the application describes its record types
 //! (`dujiang_api::import`). All passes stream their datasets; memory grows only by a hash per key and by lookup tables.
 
+mod conditions;
+mod control_totals;
 mod decimal;
 mod error;
 mod export;
 mod http;
+mod items;
 mod load;
 mod mapping;
 mod reconcile;

@@ -2,11 +2,11 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::import::RecordBatch;
+use dujiang_api::import::{RecordBatch, RecordType};
 use serde::{Deserialize, Serialize};
 
 use crate::error::Error;
-use crate::source::{Extract, Observer, Rejection, key_of};
+use crate::source::{Chunk, Extract, Observer, Rejection, key_of};
 use crate::target::Target;
 
 /// The result of a load, in the order of loading.
@@ -35,40 +35,70 @@ pub async fn load(
     dry_run: bool,
     observer: &mut dyn Observer<Rejection>,
 ) -> Result<LoadReport, Error> {
-    let (types, header) = (
-        target.types().await?,
-        RecordBatch { position: extract.position, dry_run, ..RecordBatch::default() },
-    );
-    let (mut chunks, mut report) = (extract.stream(&types), BTreeMap::new());
+    let types = target.types().await?;
+    let delta = extract.read_with(Extract::delta_digest).await?;
+    let header = RecordBatch { position: extract.position, delta, dry_run, ..RecordBatch::default() };
+    if let Some(kind) = types.first() {
+        target.announce(kind, &header).await?;
+    }
+
+    let mut loader = Loader { target, types: &types, header, observer, report: BTreeMap::new() };
+    let mut chunks = extract.stream(&types);
     while let Some(chunk) = chunks.recv().await.transpose()? {
-        let (kind, mut rejections) = (&types[chunk.kind], chunk.rejections);
-        let counts = report
+        let mut unreserved = BTreeMap::new();
+        for reservations in chunk.reservations(&types)? {
+            unreserved.extend(loader.send(reservations, BTreeMap::new()).await?);
+        }
+        loader.send(chunk, unreserved).await?;
+    }
+    Ok(loader.report.into_values().collect())
+}
+
+/// The reasons of rejections, by the record's number in its dataset.
+type Reasons = BTreeMap<u64, String>;
+
+struct Loader<'a> {
+    target: &'a Target,
+    types: &'a [RecordType],
+    header: RecordBatch,
+    observer: &'a mut dyn Observer<Rejection>,
+    /// By index into `types`.
+    report: BTreeMap<usize, TypeLoad>,
+}
+
+impl Loader<'_> {
+    /// Loads the records that are not in `rejected`, and adds to it those that the application rejects.
+    async fn send(&mut self, chunk: Chunk, mut rejected: Reasons) -> Result<Reasons, Error> {
+        let kind = &self.types[chunk.kind];
+        let mut keys: BTreeMap<u64, String> =
+            chunk.records.iter().map(|(number, record)| (*number, key_of(&kind.key, record))).collect();
+
+        let (numbers, records): (Vec<_>, Vec<_>) =
+            chunk.records.into_iter().filter(|(number, _)| !rejected.contains_key(number)).unzip();
+        for (index, reason) in self.target.load(kind, &self.header, records).await? {
+            rejected.insert(numbers[index], reason);
+        }
+
+        let counts = self
+            .report
             .entry(chunk.kind)
             .or_insert_with(|| TypeLoad { kind: kind.name.clone(), ..TypeLoad::default() });
-        let (origins, records): (Vec<_>, Vec<_>) = chunk
-            .records
-            .into_iter()
-            .map(|(number, record)| ((number, key_of(&kind.key, &record)), record))
-            .unzip();
-        let rejected = target.load(kind, &header, records).await?;
-        counts.read += (origins.len() + rejections.len()) as u64;
-        counts.loaded += (origins.len() - rejected.len()) as u64;
-        rejections.extend(rejected.into_iter().map(|(index, reason)| {
-            let (record, key) = origins[index].clone();
-            Rejection {
-                kind: kind.name.clone(),
-                dataset: chunk.dataset.clone(),
-                record,
-                key: Some(key),
-                reason,
-                undecodable: None,
-            }
-        }));
-        for rejection in rejections {
+        counts.read += (keys.len() + chunk.rejections.len()) as u64;
+        counts.loaded += (keys.len() - rejected.len()) as u64;
+
+        let by_application = rejected.iter().map(|(number, reason)| Rejection {
+            kind: kind.name.clone(),
+            dataset: chunk.dataset.clone(),
+            record: *number,
+            key: keys.remove(number),
+            reason: reason.clone(),
+            undecodable: None,
+        });
+        for rejection in chunk.rejections.into_iter().chain(by_application) {
             *counts.rejected.entry(rejection.reason.clone()).or_default() += 1;
-            observer.found(rejection)?;
+            self.observer.found(rejection)?;
         }
-        observer.progress(&kind.name, counts.read);
+        self.observer.progress(&kind.name, counts.read);
+        Ok(rejected)
     }
-    Ok(report.into_values().collect())
 }

@@ -6,12 +6,17 @@ use std::path::Path;
 
 use dujiang_api::import::{Fields, RecordType};
 use dujiang_api::validation::suggestion;
-use dujiang_mainframe::{CodePage, Codec, CodecOptions, Framing, Layout, RecordFormat, find_member};
+use dujiang_mainframe::{
+    CodePage, Codec, CodecOptions, Framing, Layout, LayoutRow, NumberFormat, RecordFormat, find_member,
+};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use crate::conditions::Conditions;
 use crate::decimal::Decimal;
-use crate::template::Template;
+use crate::error::Error;
+use crate::items::{has_format, without_subscripts};
+use crate::template::{ANY_KEY, Template};
 
 /// How a legacy system's datasets become an application's records. Texts with `${FIELD|FILTER}` are templates.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -23,6 +28,8 @@ pub struct Mapping {
     pub lookups: BTreeMap<String, LookupTable>,
     /// The rules. Each record of their datasets must match at least one.
     pub records: Vec<RecordRule>,
+    /// The sums that check the rules, by name. Each amount that a rule fills needs one.
+    pub control_totals: BTreeMap<String, ControlTotal>,
     /// The record types that deliberately have no rule, each with the reason. A wave requires a rule for all others.
     pub omitted: BTreeMap<String, String>,
     /// The breaks that are accepted.
@@ -97,6 +104,18 @@ pub struct RecordRule {
     pub when: BTreeMap<String, String>,
     /// The template of each field.
     pub fields: BTreeMap<String, String>,
+}
+
+/// Two sums of absolute values that must be equal. No rule, condition, lookup or filter applies to the first.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(default, deny_unknown_fields)]
+pub struct ControlTotal {
+    /// Items as `DATASET.ITEM`, summed over all records and occurrences.
+    pub items: Vec<String>,
+    /// Amounts as `TYPE.FIELD`, summed as the application holds them.
+    pub fields: Vec<String>,
+    /// The power of ten by which the sum of the items is multiplied.
+    pub shift: u32,
 }
 
 /// Accepts the breaks in one field.
@@ -214,7 +233,7 @@ impl Mapping {
         mapping.validate().map(|()| mapping).map_err(|error| format!("{}: {error}", path.display()))
     }
 
-    fn layout(&self, name: &str) -> Result<(&Dataset, Layout), String> {
+    pub(crate) fn layout(&self, name: &str) -> Result<(&Dataset, Layout), String> {
         let unknown = || {
             format!(
                 "there is no dataset {name:?}{}",
@@ -250,11 +269,22 @@ impl Mapping {
         ))
     }
 
-    /// The datasets that a load reads.
+    /// The datasets that a load and its reconciliation read.
     pub fn loaded_datasets(&self) -> std::collections::BTreeSet<&str> {
         let templates = self.records.iter().flat_map(|rule| rule.when.keys().chain(rule.fields.values()));
         let tables = self.tables_of(templates).into_iter().filter_map(|(_, table)| table.dataset.as_deref());
-        self.records.iter().map(|rule| rule.dataset.as_str()).chain(tables).collect()
+        let totaled = self
+            .control_totals
+            .values()
+            .flat_map(|total| &total.items)
+            .filter_map(|item| Some(item.rsplit_once('.')?.0));
+        self.records.iter().map(|rule| rule.dataset.as_str()).chain(tables).chain(totaled).collect()
+    }
+
+    /// Parses conditions on the records of a dataset.
+    pub(crate) fn conditions(&self, dataset: &str, when: &Fields) -> Result<Conditions, Error> {
+        let rows = self.layout(dataset)?.1.rows();
+        Conditions::parse(when, &|item| elementary_item(&rows, without_subscripts(item)).ok()?.number)
     }
 
     /// The lookup tables that valid templates use.
@@ -280,26 +310,48 @@ impl Mapping {
             .transpose()
             .map_err(|error| format!("{place}: {error}"))?;
         for text in templates {
-            for (field, tables) in
-                Template::parse(text).map_err(|error| format!("{place}: {error}"))?.inputs()
-            {
-                let name = field.split('(').next().unwrap_or(field);
-                if let Some(rows) = &rows {
-                    match rows.iter().filter(|row| row.name == name).count() {
-                        1 => {}
-                        0 => {
-                            return Err(format!(
-                                "{place}: the copybook has no {name}{}",
-                                suggestion(name, rows.iter().map(|row| row.name.as_str()))
-                            ));
-                        }
-                        _ => return Err(format!("{place}: the copybook has several {name}; rename one")),
-                    }
-                }
-                if let Some(table) = tables.iter().find(|table| !self.lookups.contains_key(**table)) {
-                    return Err(format!("{place}: there is no lookup {table:?}"));
-                }
+            self.check_template(text, rows.as_deref()).map_err(|error| format!("{place}: {error}"))?;
+        }
+        Ok(())
+    }
+
+    fn check_template(&self, text: &str, rows: Option<&[LayoutRow]>) -> Result<(), Error> {
+        let template = Template::parse(text)?;
+        let mut tables = template.inputs().flat_map(|(_, tables)| tables);
+        if let Some(table) = tables.find(|table| !self.lookups.contains_key(*table)) {
+            return Err(Error(format!("there is no lookup {table:?}")));
+        }
+
+        let Some(rows) = rows else { return Ok(()) };
+        for (item, _) in template.inputs() {
+            elementary_item(rows, without_subscripts(item))?;
+        }
+
+        // The default entry would hide a key that can never match.
+        for (item, table) in template.lookup_keys() {
+            let Some(format) = elementary_item(rows, without_subscripts(item))?.number else { continue };
+            let mut keys = self.lookups[table].values.keys();
+            if let Some(key) = keys.find(|key| *key != ANY_KEY && !has_format(key, format)) {
+                let form = match format {
+                    NumberFormat::Integer(width) => format!("{width} digits"),
+                    NumberFormat::Fraction(places) => format!("{places} decimal places"),
+                };
+                return Err(Error(format!(
+                    "{item} never equals the key {key:?} of the lookup {table}; write it with {form}"
+                )));
             }
+        }
+        Ok(())
+    }
+
+    fn check_control_total(&self, total: &ControlTotal) -> Result<(), Error> {
+        if total.items.is_empty() || total.fields.is_empty() {
+            return Err(Error("needs `items` and `fields`".to_owned()));
+        }
+        for item in &total.items {
+            let (dataset, name) =
+                item.rsplit_once('.').ok_or_else(|| format!("write {item:?} as DATASET.ITEM"))?;
+            elementary_item(&self.layout(dataset)?.1.rows(), name)?;
         }
         Ok(())
     }
@@ -329,6 +381,11 @@ impl Mapping {
                 Some(&rule.dataset),
                 rule.when.keys().chain(rule.fields.values()),
             )?;
+            self.conditions(&rule.dataset, &rule.when)
+                .map_err(|error| format!("records[{index}]: {error}"))?;
+        }
+        for (name, total) in &self.control_totals {
+            self.check_control_total(total).map_err(|error| format!("control_totals.{name}: {error}"))?;
         }
         if let Some(rule) = &self.fallback {
             self.check("fallback", Some(&rule.dataset), [])?;
@@ -356,7 +413,56 @@ impl ReplayRule {
     }
 }
 
+/// The only entry with this name. Fails unless it has a value in decoded records.
+fn elementary_item<'r>(rows: &'r [LayoutRow], name: &str) -> Result<&'r LayoutRow, Error> {
+    let named: Vec<_> = rows.iter().filter(|row| row.name == name).collect();
+    Err(Error(match named[..] {
+        [] => format!(
+            "the copybook has no {name}{}",
+            suggestion(name, rows.iter().map(|row| row.name.as_str()))
+        ),
+        [row] if row.kind == "condition" => {
+            format!("{name} is a condition of level 88; test the item that it belongs to")
+        }
+        [row] if matches!(row.kind, "group" | "renames") => {
+            format!("{name} is not an elementary item; name the items in it")
+        }
+        [row] => return Ok(row),
+        _ => format!("the copybook has several {name}; rename one"),
+    }))
+}
+
 /// Parses the templates of fields.
 pub(crate) fn parse_fields(fields: &Fields) -> Result<Vec<(String, Template)>, String> {
     fields.iter().map(|(name, text)| Ok((name.clone(), Template::parse(text)?))).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MAPPING: &str = r#"
+        datasets: { DATA: { copybook: data } }
+        copybooks: { data: "01 R. 05 PART. 10 KIND PIC 99. 88 IS-OPEN VALUE 1." }
+        lookups: { kinds: { values: { "01": open, "*": other } } }
+        records: [{ type: thing, dataset: DATA, when: { "${KIND|lookup:kinds}": open } }]
+        control_totals: { all: { items: [DATA.KIND], fields: [thing.size] } }"#;
+
+    #[test]
+    fn rejects_what_can_never_match() {
+        let validate = |text: &str| serde_saphyr::from_str::<Mapping>(text).unwrap().validate();
+        validate(MAPPING).unwrap();
+
+        for (valid, invalid, expected) in [
+            ("KIND|lookup:kinds", "IS-OPEN", "IS-OPEN is a condition of level 88"),
+            ("KIND|lookup:kinds", "PART", "PART is not an elementary item"),
+            ("KIND|lookup:kinds", "KIND", "is a number, and never equals"),
+            ("\"01\"", "\"1\"", "write it with 2 digits"),
+            ("DATA.KIND", "DATA.PART", "control_totals.all: PART is not an elementary item"),
+            ("DATA.KIND", "KIND", "as DATASET.ITEM"),
+        ] {
+            let error = validate(&MAPPING.replace(valid, invalid)).unwrap_err();
+            assert!(error.contains(expected), "{invalid}: {error}");
+        }
+    }
 }

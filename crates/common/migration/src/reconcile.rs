@@ -1,4 +1,5 @@
-//! Compares an extract with what the application holds. It shares nothing with a load but the mapping.
+//! Compares an extract with what the application holds. It shares only the mapping with a load, and control totals
+//! check the mapping.
 
 use std::collections::BTreeMap;
 
@@ -6,6 +7,7 @@ use dujiang_api::import::{Fields, RecordRole, RecordType};
 use dujiang_api::operation::Verdict;
 use serde::{Deserialize, Serialize};
 
+use crate::control_totals::{self, Check, FieldSums, ItemSums};
 use crate::decimal::Decimal;
 use crate::error::Error;
 use crate::source::{Chunk, Extract, Observer, key_of};
@@ -13,13 +15,16 @@ use crate::target::Target;
 
 /// The field of a break that concerns a whole record.
 const RECORD: &str = "record";
+/// The type under which control totals and their breaks are reported.
+const CONTROL_TOTAL: &str = "control-total";
 
 /// What a reconciliation covers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Scope {
-    /// An import that is not yet live: also its totals and residuals.
+    /// An import that is not yet live: also its totals, control totals and residuals. The units record the result, which
+    /// decides whether the import can go live.
     Takeover,
-    /// Only the records, because business has continued since the takeover.
+    /// Only the records, as when business has continued since the takeover. It changes nothing.
     Records,
 }
 
@@ -115,7 +120,9 @@ fn is_zero(text: &str) -> bool {
 struct Comparison<'a> {
     extract: &'a Extract,
     observer: &'a mut dyn Observer<Break>,
+    scope: Scope,
     result: Reconciliation,
+    stored_sums: FieldSums,
     /// By type, grouping and group: the source's and the target's sum of each amount.
     sums: BTreeMap<(usize, usize, String), Vec<[Decimal; 2]>>,
 }
@@ -148,7 +155,7 @@ impl Comparison<'_> {
         }
     }
 
-    /// Compares every field that the mapping supplies.
+    /// Compares every field that the mapping supplies. At a takeover, a number that it omits must be zero.
     fn compare(
         &mut self,
         (index, kind): (usize, &RecordType),
@@ -169,10 +176,14 @@ impl Comparison<'_> {
             return self.report(found(RECORD, "present", "missing", None), true);
         };
         self.add_to_totals((index, kind), 1, target);
+        self.stored_sums.add(kind, target);
+
+        let is_takeover = self.scope == Scope::Takeover;
         let omitted = kind
             .amounts
             .iter()
-            .filter(|name| !source.contains_key(*name) && kind.role == RecordRole::Total)
+            .chain(&kind.numbers)
+            .filter(|name| is_takeover && !source.contains_key(*name) && target.contains_key(*name))
             .map(|name| (name, "0"));
         for (name, expected) in source.iter().map(|(name, value)| (name, value.as_str())).chain(omitted) {
             let actual = target.get(name).map_or("", String::as_str);
@@ -186,6 +197,82 @@ impl Comparison<'_> {
                 .map(|(actual, expected)| actual - expected);
             if difference != Some(Decimal::default()) {
                 self.report(found(name, expected, actual, difference), true)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Reads a chunk's records back and compares them. Returns whether the application has each.
+    async fn read_back(
+        &mut self,
+        target: &Target,
+        kind: &RecordType,
+        chunk: &Chunk,
+    ) -> Result<Vec<bool>, Error> {
+        let keys = chunk.records.iter().map(|(_, record)| identifying_fields(kind, record)).collect();
+        let stored = target.lookup(kind, keys).await?;
+        for ((_, source), stored) in chunk.records.iter().zip(&stored) {
+            self.compare((chunk.kind, kind), source, stored.as_ref())?;
+        }
+
+        self.count(kind, chunk, stored.iter().flatten().count())?;
+        Ok(stored.iter().map(Option::is_some).collect())
+    }
+
+    /// Compares records and their reservations. A record without its reservation may exist twice, which nothing explains.
+    async fn compare_chunk(
+        &mut self,
+        target: &Target,
+        types: &[RecordType],
+        chunk: &Chunk,
+    ) -> Result<(), Error> {
+        let kind = &types[chunk.kind];
+        let is_stored = self.read_back(target, kind, chunk).await?;
+
+        for reservations in chunk.reservations(types)? {
+            let reserved_kind = &types[reservations.kind];
+            let is_reserved = self.read_back(target, reserved_kind, &reservations).await?;
+            for (index, (_, record)) in chunk.records.iter().enumerate() {
+                if is_stored[index] && !is_reserved[index] {
+                    let found = Break {
+                        kind: kind.name.clone(),
+                        key: key_of(&kind.key, record),
+                        field: RECORD.to_owned(),
+                        source: "present".to_owned(),
+                        target: format!("stored without its {}", reserved_kind.name),
+                        ..Break::default()
+                    };
+                    self.report(found, false)?;
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Must follow the comparison of all records, which sums the application's side.
+    async fn compare_control_totals(&mut self, types: &[RecordType]) -> Result<(), Error> {
+        let item_sums = self.extract.read_with(ItemSums::read).await?;
+        let checks = control_totals::check(&self.extract.mapping, types, &item_sums, &self.stored_sums)?;
+
+        for Check { name, source, target, detail, is_defective } in checks {
+            let total = Total {
+                kind: CONTROL_TOTAL.to_owned(),
+                field: name,
+                group: detail,
+                source: source.to_string(),
+                target: target.to_string(),
+                difference: (target - source).to_string(),
+            };
+            if !is_defective {
+                self.result.totals.push(total.clone());
+            }
+            if is_defective || source != target {
+                let Total { kind, field, group, source, target, difference } = total;
+                let difference = Some(difference);
+                self.report(
+                    Break { kind, key: group, field, source, target, difference, explanation: None },
+                    true,
+                )?;
             }
         }
         Ok(())
@@ -327,6 +414,8 @@ fn key_fields(kind: &RecordType, record: &Fields) -> Fields {
 /// Reads every record of the extract back from the application, and reports each break to the observer.
 ///
 /// For a delta the cost depends on the delta alone, while the totals and residuals still cover the whole import.
+///
+/// A takeover fails if records are loaded meanwhile, or if a delta is not all that was loaded since the last clean result.
 pub async fn reconcile(
     extract: &Extract,
     target: &Target,
@@ -334,8 +423,16 @@ pub async fn reconcile(
     observer: &mut dyn Observer<Break>,
 ) -> Result<Reconciliation, Error> {
     let types = target.types().await?;
-    let mut comparison =
-        Comparison { extract, observer, result: Reconciliation::default(), sums: BTreeMap::new() };
+    let revisions = if scope == Scope::Takeover { Some(target.revisions().await?) } else { None };
+
+    let mut comparison = Comparison {
+        extract,
+        observer,
+        scope,
+        result: Reconciliation::default(),
+        stored_sums: FieldSums::default(),
+        sums: BTreeMap::new(),
+    };
     let (mut chunks, mut totals) = (extract.stream(&types), BTreeMap::new());
     while let Some(chunk) = chunks.recv().await.transpose()? {
         let (kind, records) = (&types[chunk.kind], chunk.records.iter().map(|(_, record)| record));
@@ -347,23 +444,24 @@ pub async fn reconcile(
                 comparison.count(kind, &chunk, chunk.records.len())?;
             }
             RecordRole::Entity | RecordRole::Transient => {
-                let stored = target
-                    .lookup(kind, records.clone().map(|record| identifying_fields(kind, record)).collect())
-                    .await?;
-                for (source, stored) in records.zip(&stored) {
-                    comparison.compare((chunk.kind, kind), source, stored.as_ref())?;
-                }
-                comparison.count(kind, &chunk, stored.iter().flatten().count())?;
+                comparison.compare_chunk(target, &types, &chunk).await?;
             }
         }
     }
     if scope == Scope::Takeover {
         comparison.compare_totals(target, &types, totals).await?;
+        comparison.compare_control_totals(&types).await?;
     }
     if !extract.is_delta {
         comparison.compare_counts(target).await?;
     }
-    Ok(comparison.finish(&types))
+
+    let result = comparison.finish(&types);
+    if let Some(revisions) = revisions {
+        let delta = extract.read_with(Extract::delta_digest).await?;
+        target.record_verdict(revisions, result.unexplained == 0, delta).await?;
+    }
+    Ok(result)
 }
 
 /// The application sees only keys and references, so it cannot echo the values that are being checked.

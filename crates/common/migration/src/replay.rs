@@ -9,7 +9,7 @@ use serde::Serialize;
 use crate::error::Error;
 use crate::mapping::ReplayRule;
 use crate::reconcile::{Break, Scope, reconcile};
-use crate::source::{Conditions, Extract, Observer};
+use crate::source::{Extract, Observer};
 use crate::target::Target;
 use crate::template::Template;
 
@@ -68,10 +68,10 @@ fn read(extract: &Extract, rule: &ReplayRule) -> Result<Vec<Transaction>, String
         (extract.tables(rule.templates())?, Vec::new(), BTreeSet::new());
     let (id, outcome, affects) =
         (Template::parse(&rule.id)?, Template::parse(&rule.outcome)?, Template::parse(&rule.affects)?);
-    let requests = rule
-        .requests
-        .iter()
-        .map(|it| Ok((Conditions::parse(&it.when)?, Template::parse(&it.path)?, Template::parse(&it.body)?)));
+    let requests = rule.requests.iter().map(|request| {
+        let when = extract.mapping.conditions(&rule.dataset, &request.when)?;
+        Ok((when, Template::parse(&request.path)?, Template::parse(&request.body)?))
+    });
     let requests = requests.collect::<Result<Vec<_>, String>>()?;
     let escape = |value: &str, out: &mut String| {
         let quoted = serde_json::Value::from(value).to_string();
@@ -80,10 +80,18 @@ fn read(extract: &Extract, rule: &ReplayRule) -> Result<Vec<Transaction>, String
     extract.read(&rule.dataset, |record, values| {
         let map = || {
             let values = values.map_err(|reject| format!("{}: {}", reject.field, reject.reason))?;
-            let (_, path, body) = requests
-                .iter()
-                .find(|(when, ..)| when.hold(values, &tables))
-                .ok_or("no request of the mapping applies")?;
+            let mut matching = requests.iter().filter_map(|(when, path, body)| {
+                when.hold(values, &tables).map(|holds| holds.then_some((path, body))).transpose()
+            });
+            let (path, body) = matching.next().ok_or("no request of the mapping applies")??;
+            let body = body.render_with(values, &tables, escape)?;
+            // The application would reject it, which would pass for agreement with a legacy rejection.
+            if !body.is_empty() && serde_json::from_str::<serde::de::IgnoredAny>(&body).is_err() {
+                return Err(
+                    "the body is not JSON; `shift:0` removes the leading zeros of a number".to_owned()
+                );
+            }
+
             let render = |template: &Template| template.render(values, &tables);
             let legacy = Difference {
                 record,
@@ -92,11 +100,7 @@ fn read(extract: &Extract, rule: &ReplayRule) -> Result<Vec<Transaction>, String
                 legacy: render(&outcome)?,
                 target: String::new(),
             };
-            Ok::<_, String>(Transaction {
-                legacy,
-                path: render(path)?,
-                body: body.render_with(values, &tables, escape)?,
-            })
+            Ok::<_, String>(Transaction { legacy, path: render(path)?, body })
         };
         let transaction = map().map_err(|cause| format!("record {record}: {cause}"))?;
         if !ids.insert(transaction.legacy.id.clone()) {

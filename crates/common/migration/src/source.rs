@@ -3,19 +3,22 @@
 use std::collections::{HashMap, HashSet};
 use std::fs::File;
 use std::hash::{BuildHasher as _, RandomState};
-use std::io::{self, BufReader};
+use std::io::{self, BufRead as _, BufReader};
 use std::path::PathBuf;
 
+use data_encoding::HEXLOWER;
 use dujiang_api::import::{Fields, RecordType};
 use dujiang_api::validation::join;
 use dujiang_mainframe::{Reject, for_each_record};
 use serde::Serialize;
-use serde_json::Value;
+use sha2::{Digest as _, Sha256};
 use tokio::sync::mpsc;
 
+use crate::conditions::Conditions;
 use crate::error::Error;
+use crate::items::{Flattener, Values};
 use crate::mapping::{Mapping, RecordRule, parse_fields};
-use crate::template::{Tables, Template, Values};
+use crate::template::{Tables, Template};
 
 /// Records per chunk; about one batch for each of three units.
 const CHUNK_RECORDS: usize = 5_000;
@@ -84,50 +87,74 @@ pub(crate) fn key_of(fields: &[String], record: &Fields) -> String {
     fields.iter().map(|name| record.get(name).map_or("", String::as_str)).collect::<Vec<_>>().join("/")
 }
 
-/// Adds the elementary items below a value. An item of a table is named like `AMOUNT(2,1)`.
-fn flatten(name: &str, subscripts: &str, value: Value, out: &mut Values) {
-    let text = match value {
-        Value::Object(items) => {
-            return items.into_iter().for_each(|(name, item)| flatten(&name, subscripts, item, out));
-        }
-        Value::Array(items) => {
-            return (1..).zip(items).for_each(|(index, item): (u32, _)| {
-                flatten(name, &format!("{subscripts},{index}"), item, out);
-            });
-        }
-        Value::String(text) => text,
-        other => other.to_string(),
-    };
-    out.insert(
-        subscripts
-            .strip_prefix(',')
-            .map_or_else(|| name.to_owned(), |subscripts| format!("{name}({subscripts})")),
-        text,
-    );
+fn type_index(types: &[RecordType], name: &str) -> Result<usize, Error> {
+    types.iter().position(|kind| kind.name == name).ok_or_else(|| {
+        Error(format!(
+            "the application imports no {name:?}; it has {}",
+            join(types.iter().map(|kind| &kind.name))
+        ))
+    })
 }
 
-/// The parsed conditions of a rule.
-pub(crate) struct Conditions(Vec<(Template, String)>);
+/// The record that `record` reserves; see [`RecordType::reserves`].
+fn reservation(sources: &Fields, record: &Fields) -> Fields {
+    sources.iter().filter_map(|(name, source)| Some((name.clone(), record.get(source)?.clone()))).collect()
+}
 
-impl Conditions {
-    pub(crate) fn parse(when: &Fields) -> Result<Self, String> {
-        when.iter()
-            .map(|(text, expected)| Ok((Template::parse(text)?, expected.clone())))
-            .collect::<Result<_, _>>()
-            .map(Self)
-    }
-
-    /// A field that the record lacks meets no condition.
-    pub(crate) fn hold(&self, values: &Values, tables: &Tables) -> bool {
-        self.0.iter().all(|(template, expected)| {
-            template.render(values, tables).is_ok_and(|actual| {
-                expected.strip_prefix('!').map_or(actual == *expected, |other| actual != other)
-            })
-        })
+impl Chunk {
+    /// For each type that these records reserve, a chunk with the same record numbers in the same order.
+    pub(crate) fn reservations(&self, types: &[RecordType]) -> Result<Vec<Self>, Error> {
+        let mut chunks = Vec::new();
+        for (name, sources) in &types[self.kind].reserves {
+            chunks.push(Self {
+                kind: type_index(types, name)?,
+                dataset: self.dataset.clone(),
+                records: self
+                    .records
+                    .iter()
+                    .map(|(number, record)| (*number, reservation(sources, record)))
+                    .collect(),
+                rejections: Vec::new(),
+            });
+        }
+        Ok(chunks)
     }
 }
 
 impl Extract {
+    /// Runs a function that reads datasets on a thread that may block.
+    pub(crate) async fn read_with<T: Send + 'static>(
+        &self,
+        read: fn(&Self) -> Result<T, Error>,
+    ) -> Result<T, Error> {
+        let extract = self.clone();
+        let task = tokio::task::spawn_blocking(move || read(&extract));
+        task.await.map_err(|error| format!("cannot read the extract: {error}"))?
+    }
+
+    /// Identifies a delta by the SHA-256 of its mapping and datasets; `None` for a full extract. It blocks.
+    pub(crate) fn delta_digest(&self) -> Result<Option<String>, Error> {
+        if !self.is_delta {
+            return Ok(None);
+        }
+
+        let mut digest = Sha256::new();
+        digest.update(serde_json::to_vec(&self.mapping).map_err(|error| error.to_string())?);
+        for dataset in self.mapping.loaded_datasets() {
+            let path = self.dir.join(dataset);
+            let failed = |error: io::Error| format!("{}: {error}", path.display());
+            let file = File::open(&path).map_err(failed)?;
+            digest.update(file.metadata().map_err(failed)?.len().to_be_bytes());
+
+            let mut reader = BufReader::new(file);
+            while !reader.fill_buf().map_err(failed)?.is_empty() {
+                digest.update(reader.buffer());
+                reader.consume(reader.buffer().len());
+            }
+        }
+        Ok(Some(HEXLOWER.encode(&digest.finalize())))
+    }
+
     /// Reads a dataset. It blocks.
     pub(crate) fn read(
         &self,
@@ -140,11 +167,11 @@ impl Extract {
         framing
             .check_size(file.metadata().map_err(|error| failed(&error))?.len())
             .map_err(|error| failed(&error))?;
+        let flattener = Flattener::new(&self.mapping.layout(dataset)?.1);
         let mut values = Values::new();
         let result =
             for_each_record((&codec, framing), BufReader::with_capacity(1 << 18, file), |number, record| {
-                values.clear();
-                let record = record.map(|object| flatten("", "", object, &mut values));
+                let record = record.map(|object| flattener.flatten(object, &mut values));
                 visit(number, record.map(|()| &values)).map_err(io::Error::other)
             });
         result.map_err(|error| failed(&error))
@@ -158,12 +185,12 @@ impl Extract {
             let (mut entries, key, value) =
                 (Values::new(), Template::parse(&table.key)?, Template::parse(&table.value)?);
             if let Some(dataset) = &table.dataset {
-                let conditions = Conditions::parse(&table.when)?;
+                let conditions = self.mapping.conditions(dataset, &table.when)?;
                 self.read(dataset, |number, values| {
                     let failed = |cause: String| format!("record {number}, for the lookup {name}: {cause}");
                     let values =
                         values.map_err(|reject| failed(format!("{}: {}", reject.field, reject.reason)))?;
-                    if !conditions.hold(values, &none) {
+                    if !conditions.hold(values, &none).map_err(|Error(cause)| failed(cause))? {
                         return Ok(());
                     }
                     let value = value.render(values, &none).map_err(failed)?;
@@ -195,97 +222,73 @@ impl Extract {
         receiver
     }
 
-    /// The rules with the index of their type, in the application's order, including the implied ones. The flag marks the latter.
-    fn passes(&self, types: &[RecordType]) -> Result<Vec<(usize, RecordRule, bool)>, String> {
-        let position = |name: &str| {
-            let unknown = || {
-                format!(
-                    "the application imports no {name:?}; it has {}",
-                    join(types.iter().map(|it| &it.name))
-                )
-            };
-            types.iter().position(|it| it.name == name).ok_or_else(unknown)
-        };
-        let mut passes = Vec::new();
-        for rule in &self.mapping.records {
-            let index = position(&rule.kind)?;
-            if let Some(missing) = types[index].key.iter().find(|name| !rule.fields.contains_key(*name)) {
-                return Err(format!("the rule for {} lacks the field {missing}", rule.kind));
+    /// The parsed rules, in the application's order of types.
+    fn rules(&self, types: &[RecordType]) -> Result<Vec<Rule<'_>>, Error> {
+        let mut rules = Vec::new();
+        for RecordRule { kind, dataset, when, fields } in &self.mapping.records {
+            let index = type_index(types, kind)?;
+            if let Some(missing) = types[index].key.iter().find(|name| !fields.contains_key(*name)) {
+                return Err(Error(format!("the rule for {kind} lacks the field {missing}")));
             }
-            passes.push((index, rule.clone(), false));
-            for (kind, sources) in &types[index].implies {
-                let fields = sources
-                    .iter()
-                    .filter_map(|(name, source)| Some((name.clone(), rule.fields.get(source)?.clone())))
-                    .collect();
-                passes.push((position(kind)?, RecordRule { fields, ..rule.clone() }, true));
-            }
+
+            let conditions = self.mapping.conditions(dataset, when)?;
+            rules.push(Rule { kind: index, dataset, conditions, fields: parse_fields(fields)? });
         }
-        passes.sort_by_key(|(index, ..)| *index);
-        Ok(passes)
+        rules.sort_by_key(|rule| rule.kind);
+        Ok(rules)
     }
 
     fn map(&self, types: &[RecordType], emit: &dyn Fn(Chunk) -> Result<(), String>) -> Result<(), String> {
-        let rules = &self.mapping.records;
-        let tables =
-            self.tables(rules.iter().flat_map(|rule| rule.when.keys().chain(rule.fields.values())))?;
-        let (mut keys, mut visited) = (KeySets::default(), HashSet::new());
-        for (index, rule, is_implied) in self.passes(types)? {
-            let (kind, dataset) = (&types[index], &rule.dataset);
-            let (conditions, templates) = (Conditions::parse(&rule.when)?, parse_fields(&rule.fields)?);
-            let siblings = rules
-                .iter()
-                .filter(|other| other.dataset == *dataset)
-                .map(|other| Conditions::parse(&other.when));
-            let siblings = siblings.collect::<Result<Vec<_>, _>>()?;
+        let rules = self.rules(types)?;
+        let tables = self.tables(
+            self.mapping.records.iter().flat_map(|rule| rule.when.keys().chain(rule.fields.values())),
+        )?;
+        let mut keys = KeySets::default();
+        let mut visited = HashSet::new();
+
+        for rule in &rules {
+            let kind = &types[rule.kind];
             // The first pass over a dataset accounts for the records that no rule can take.
-            let is_first = visited.insert(dataset.clone());
-            let rejects_unmatched =
-                is_first && self.mapping.datasets.get(dataset).is_some_and(|it| !it.skip_unmatched);
-            let empty = || Chunk { kind: index, dataset: dataset.clone(), ..Chunk::default() };
+            let is_first = visited.insert(rule.dataset);
+            let rejects_unmatched = is_first
+                && self.mapping.datasets.get(rule.dataset).is_some_and(|dataset| !dataset.skip_unmatched);
+            let is_unmatched = |values: &Values| {
+                let mut siblings = rules.iter().filter(|other| other.dataset == rule.dataset);
+                siblings.all(|other| matches!(other.conditions.hold(values, &tables), Ok(false)))
+            };
+
+            let empty = || Chunk { kind: rule.kind, dataset: rule.dataset.to_owned(), ..Chunk::default() };
             let mut chunk = empty();
-            self.read(dataset, |number, values| {
-                let rejection = |key, reason, undecodable| Rejection {
-                    kind: kind.name.clone(),
-                    dataset: dataset.clone(),
-                    record: number,
-                    key,
-                    reason,
-                    undecodable,
+            self.read(rule.dataset, |number, values| {
+                let mut reject = |key, reason, undecodable| {
+                    let dataset = rule.dataset.to_owned();
+                    chunk.rejections.push(Rejection {
+                        kind: kind.name.clone(),
+                        dataset,
+                        record: number,
+                        key,
+                        reason,
+                        undecodable,
+                    });
                 };
                 match values {
-                    Err(reject) if is_first => chunk.rejections.push(rejection(
-                        None,
-                        format!("{}: {}", reject.field, reject.reason),
-                        Some(Box::new(reject)),
-                    )),
-                    Ok(values) if conditions.hold(values, &tables) => {
-                        let fields = templates
-                            .iter()
-                            .map(|(name, template)| Ok((name.clone(), template.render(values, &tables)?)));
-                        match fields.collect::<Result<Fields, String>>() {
-                            Ok(record) => match keys.admit(kind, &record, !self.is_delta && !is_implied) {
-                                Ok(()) => chunk.records.push((number, record)),
-                                Err(reason) => chunk.rejections.push(rejection(
-                                    Some(key_of(&kind.key, &record)),
-                                    reason,
-                                    None,
-                                )),
-                            },
-                            Err(reason) => chunk.rejections.push(rejection(None, reason, None)),
+                    Ok(values) => match rule.apply(values, &tables) {
+                        Ok(Some(record)) => match keys.admit(types, kind, &record, !self.is_delta) {
+                            Ok(()) => chunk.records.push((number, record)),
+                            Err(Error(reason)) => reject(Some(key_of(&kind.key, &record)), reason, None),
+                        },
+                        Ok(None) if rejects_unmatched && is_unmatched(values) => {
+                            reject(None, "record: no rule of the mapping applies".to_owned(), None);
                         }
+                        Ok(None) => {}
+                        Err(Error(reason)) => reject(None, reason, None),
+                    },
+                    Err(cause) if is_first => {
+                        reject(None, format!("{}: {}", cause.field, cause.reason), Some(Box::new(cause)))
                     }
-                    Ok(values)
-                        if rejects_unmatched && !siblings.iter().any(|it| it.hold(values, &tables)) =>
-                    {
-                        chunk.rejections.push(rejection(
-                            None,
-                            "record: no rule of the mapping applies".to_owned(),
-                            None,
-                        ));
-                    }
-                    _ => {}
+                    Err(_) => {}
                 }
+
                 if chunk.records.len() + chunk.rejections.len() < CHUNK_RECORDS {
                     Ok(())
                 } else {
@@ -298,6 +301,30 @@ impl Extract {
     }
 }
 
+/// A parsed [`RecordRule`].
+struct Rule<'a> {
+    /// Index into the application's types.
+    kind: usize,
+    dataset: &'a str,
+    conditions: Conditions,
+    fields: Vec<(String, Template)>,
+}
+
+impl Rule<'_> {
+    /// The mapped record, or `None` if the rule does not apply.
+    fn apply(&self, values: &Values, tables: &Tables) -> Result<Option<Fields>, Error> {
+        if !self.conditions.hold(values, tables)? {
+            return Ok(None);
+        }
+
+        let mut record = Fields::new();
+        for (name, template) in &self.fields {
+            record.insert(name.clone(), template.render(values, tables)?);
+        }
+        Ok(Some(record))
+    }
+}
+
 /// Hashes of the keys seen so far, by type.
 #[derive(Default)]
 struct KeySets {
@@ -306,15 +333,32 @@ struct KeySets {
 }
 
 impl KeySets {
-    /// Rejects a duplicate, and a reference to a record that the extract lacks.
-    fn admit(&mut self, kind: &RecordType, record: &Fields, checks_references: bool) -> Result<(), String> {
-        let hash = |fields: &[String]| self.hasher.hash_one(key_of(fields, record));
+    /// Rejects a duplicate key or reservation, and a reference to a record that the extract lacks.
+    fn admit(
+        &mut self,
+        types: &[RecordType],
+        kind: &RecordType,
+        record: &Fields,
+        checks_references: bool,
+    ) -> Result<(), Error> {
         for (other, fields) in kind.references.iter().filter(|_| checks_references) {
-            if !self.seen.get(other).is_some_and(|seen| seen.contains(&hash(fields))) {
-                return Err(format!("{}: the extract has no such {other}", fields.join("/")));
+            let hash = self.hasher.hash_one(key_of(fields, record));
+            if !self.seen.get(other).is_some_and(|seen| seen.contains(&hash)) {
+                return Err(Error(format!("{}: the extract has no such {other}", fields.join("/"))));
             }
         }
-        let is_new = self.seen.entry(kind.name.clone()).or_default().insert(hash(&kind.key));
-        if is_new { Ok(()) } else { Err(format!("{}: duplicates an earlier record", kind.key.join("/"))) }
+
+        for (name, sources) in &kind.reserves {
+            self.insert(&types[type_index(types, name)?], &reservation(sources, record))?;
+        }
+        self.insert(kind, record)
+    }
+
+    fn insert(&mut self, kind: &RecordType, record: &Fields) -> Result<(), Error> {
+        let hash = self.hasher.hash_one(key_of(&kind.key, record));
+        if self.seen.entry(kind.name.clone()).or_default().insert(hash) {
+            return Ok(());
+        }
+        Err(Error(format!("{}: duplicates an earlier record", kind.key.join("/"))))
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use dujiang_api::SlotRange;
 use dujiang_api::import::{
     BATCH_RECORDS_MAX, BatchResult, ExportPage, Fields, IMPORTS_PATH, ImportChange, ImportState,
-    ImportStatus, ImportTotals, RecordBatch, RecordType,
+    ImportStatus, ImportTotals, ImportVerdict, RecordBatch, RecordType,
 };
 use dujiang_routing::slot_of;
 use futures_util::future::{join_all, try_join_all};
@@ -108,6 +108,39 @@ impl Target {
     /// Removes the records of a discarded or returned import.
     pub async fn unload(&self) -> Result<(), Error> {
         self.repeat("/unload", |has_more: &bool| !has_more).await.map(drop)
+    }
+
+    /// Sends an empty batch to every unit. A reconciliation is of the whole import, so a load must also void it in the units
+    /// that get no record.
+    pub(crate) async fn announce(&self, kind: &RecordType, header: &RecordBatch) -> Result<(), Error> {
+        let batch = RecordBatch { kind: kind.name.clone(), ..header.clone() };
+        self.call_all::<IgnoredAny>(Method::POST, "/records", &batch).await.map(drop)
+    }
+
+    /// The import's revision in each unit.
+    pub(crate) async fn revisions(&self) -> Result<Vec<u64>, Error> {
+        Ok(self.status().await?.iter().map(|unit| unit.revision).collect())
+    }
+
+    /// Records the result of a reconciliation that started at `revisions`. Fails if any unit has taken a batch since.
+    pub(crate) async fn record_verdict(
+        &self,
+        revisions: Vec<u64>,
+        is_clean: bool,
+        delta: Option<String>,
+    ) -> Result<(), Error> {
+        if self.revisions().await? != revisions {
+            return Err(Error(format!(
+                "the import {} took records during the reconciliation; repeat it after the load",
+                self.import
+            )));
+        }
+
+        let requests = revisions.into_iter().enumerate().map(|(unit, revision)| {
+            let verdict = ImportVerdict { revision, is_clean, delta: delta.clone() };
+            async move { self.call::<IgnoredAny>(unit, Method::PUT, "/reconciliation", &verdict).await }
+        });
+        try_join_all(requests).await.map(drop)
     }
 
     pub(crate) async fn totals(&self) -> Result<Vec<ImportTotals>, Error> {

@@ -5,9 +5,8 @@ use std::collections::HashMap;
 use jiff::civil::Date;
 
 use crate::decimal::Decimal;
+use crate::items::Values;
 
-/// A record's values by field name, or a lookup table.
-pub(crate) type Values = HashMap<String, String>;
 /// Lookup tables by name.
 pub(crate) type Tables = HashMap<String, Values>;
 
@@ -62,6 +61,9 @@ impl Filter {
             Self::Abs => number()?.abs().text(0),
             Self::Sign => if number()? < Decimal::default() { "-" } else { "+" }.to_owned(),
             Self::Shift(places) => number()?.shift(*places).ok_or("is too large")?.text(0),
+            Self::Pad(width) if value.bytes().all(|byte| byte.is_ascii_digit()) => {
+                format!("{:0>width$}", value.trim_start_matches('0'))
+            }
             Self::Pad(width) => format!("{value:0>width$}"),
             Self::Date(format) => Date::strptime(format, value)
                 .map_err(|_| format!("is not a date of the form {format}"))?
@@ -101,6 +103,24 @@ impl Template {
                 .filter_map(|it| if let Filter::Lookup(table) = it { Some(table.as_str()) } else { None });
             Some((name.as_str(), tables.collect()))
         })
+    }
+
+    /// Each field whose unfiltered text is a lookup key, with the table.
+    pub(crate) fn lookup_keys(&self) -> impl Iterator<Item = (&str, &str)> {
+        self.0.iter().filter_map(|part| {
+            let Part::Field(name, filters) = part else { return None };
+            let Filter::Lookup(table) = filters.first()? else { return None };
+            Some((name.as_str(), table.as_str()))
+        })
+    }
+
+    /// Whether it is a single numeric field, or the result of arithmetic.
+    pub(crate) fn yields_number(&self, is_numeric: impl Fn(&str) -> bool) -> bool {
+        let [Part::Field(name, filters)] = &self.0[..] else { return false };
+        filters.last().map_or_else(
+            || is_numeric(name),
+            |last| matches!(last, Filter::Negate | Filter::Abs | Filter::Shift(_)),
+        )
     }
 
     pub(crate) fn render(&self, values: &Values, tables: &Tables) -> Result<String, String> {
@@ -147,6 +167,7 @@ mod tests {
         ]);
         for (template, expected) in [
             ("x${A|negate}y${A|sign}", Ok("x12.3y-")),
+            ("${N|pad:5|pad:3} ${E|pad:3}", Ok("007 20240229")),
             ("${A | abs | shift:2}", Ok("1230")),
             ("${N|pad:4} ${N|lookup:t} ${N|lookup:u} ${E|date:%Y%m%d}", Ok("0007 seven other 2024-02-29")),
             ("${D|date:%Y%m%d}", Err("D: is not a date of the form %Y%m%d")),

@@ -52,8 +52,9 @@ pub struct RecordType {
     pub groupings: Vec<Vec<String>>,
     /// By the name of an earlier type, the fields that hold the key of one of its records.
     pub references: BTreeMap<String, Vec<String>>,
-    /// By type, a further record that each of these yields. The values name fields of this record.
-    pub implies: BTreeMap<String, Fields>,
+    /// By type, a further record that makes each of these unique across units. The values name fields of this record.
+    /// It is loaded first, and its rejection rejects this record.
+    pub reserves: BTreeMap<String, Fields>,
 }
 
 /// How the records of a type are reconciled.
@@ -77,7 +78,7 @@ pub enum ImportState {
     Loading,
     /// Records are loaded while their requests are held.
     Held,
-    /// The application serves the records.
+    /// The application serves the records. A held import needs [`ImportStatus::is_reconciled`] to get here.
     Live,
     /// Client requests are held, and messages between units are still delivered.
     Draining,
@@ -124,10 +125,28 @@ pub struct ImportChange {
 pub struct ImportStatus {
     /// Its state.
     pub state: ImportState,
+    /// The number of batches that it has taken.
+    pub revision: u64,
+    /// Whether the latest reconciliation was clean, and covers this revision.
+    pub is_reconciled: bool,
     /// During a fallback, the number of its operations whose outcome is still open.
     pub pending: u64,
     /// During a fallback, the changes that an export cannot express.
     pub blockers: Vec<String>,
+}
+
+/// Body of `PUT …/reconciliation`: the result of comparing an extract with all units.
+///
+/// A held import takes no batch after a clean result, so that a delayed one cannot keep a unit from going live.
+#[derive(Debug, Clone, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ImportVerdict {
+    /// The unit's [`ImportStatus::revision`] before the comparison. The unit rejects any but its current one.
+    pub revision: u64,
+    /// Whether there was no unexplained break.
+    pub is_clean: bool,
+    /// As in [`RecordBatch::delta`]. A delta suffices only if nothing else was loaded since the last clean result.
+    pub delta: Option<String>,
 }
 
 /// Body of `POST …/records` and `POST …/lookup`.
@@ -139,6 +158,8 @@ pub struct RecordBatch {
     pub kind: String,
     /// The position of their extract in the legacy system's log. A unit rejects one that is older than an earlier batch's.
     pub position: u64,
+    /// If their extract is a delta, the digest of its datasets and mapping.
+    pub delta: Option<String>,
     /// Whether they are only validated.
     pub dry_run: bool,
     /// At most [`BATCH_RECORDS_MAX`] records with distinct keys.

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use axum::extract::{Path, Query};
-use axum::routing::{get, post};
+use axum::routing::{get, post, put};
 use axum::{Json, Router};
-use dujiang_api::import::{BATCH_RECORDS_MAX, ImportChange, ImportState, RecordBatch, RecordType};
+use dujiang_api::import::{
+    BATCH_RECORDS_MAX, ImportChange, ImportState, ImportVerdict, RecordBatch, RecordType,
+};
 use dujiang_routing::slot_of;
 use dujiang_sdk::{
     Code, Failure, KeyedWrite, Rejection, Reply, Transaction, TransactionBody, UnitContext, Write,
@@ -47,6 +49,7 @@ pub(crate) fn router() -> Router<Arc<ApiState>> {
         )
         .route("/v1/imports/{key}/{import}/counts", get(bodiless(|| Action::Counts)))
         .route("/v1/imports/{key}/{import}/totals", post(bodiless(|| Action::Totals)))
+        .route("/v1/imports/{key}/{import}/reconciliation", put(record_verdict))
         .route("/v1/imports/{key}/{import}/export", get(export))
         .route("/v1/imports/{key}/{import}/unload", post(bodiless(|| Action::Unload)))
         .route("/v1/accounts/{account}/legacy-credits", post(credit))
@@ -58,6 +61,11 @@ async fn describe(_: Access) -> Json<Vec<RecordType>> {
 
 async fn change(access: Access, path: ImportPath, write: KeyedWrite<ImportChange>) -> Response {
     execute(access, path, Action::Change(write.body.state)).await
+}
+
+async fn record_verdict(access: Access, path: ImportPath, write: KeyedWrite<ImportVerdict>) -> Response {
+    input::text(write.body.delta.as_deref().unwrap_or_default())?;
+    execute(access, path, Action::Verdict(write.body)).await
 }
 
 #[derive(Deserialize)]
@@ -78,6 +86,7 @@ enum Action {
     Lookup(RecordBatch),
     Counts,
     Totals,
+    Verdict(ImportVerdict),
     Export(String),
     Unload,
 }
@@ -93,10 +102,11 @@ async fn execute(access: Access, Path((_, import)): ImportPath, action: Action) 
         ));
     }
     if let Action::Load(batch) | Action::Lookup(batch) = &action {
+        input::text(batch.delta.as_deref().unwrap_or_default())?;
         check_batch(unit, batch)?;
     }
     let is_write = match &action {
-        Action::Change(_) | Action::Totals | Action::Unload => true,
+        Action::Change(_) | Action::Totals | Action::Verdict(_) | Action::Unload => true,
         Action::Load(batch) => !batch.dry_run,
         Action::Status | Action::Lookup(_) | Action::Counts | Action::Export(_) => false,
     };
@@ -157,6 +167,7 @@ impl TransactionBody for ImportWork<'_> {
                 lifecycle::lock(tx, import).await?;
                 encode(&general_ledger::totals(tx, import).await?)
             }
+            Action::Verdict(verdict) => encode(&lifecycle::record_verdict(tx, import, verdict).await?),
             Action::Export(after) => encode(&fallback::export(tx, import, after).await?),
             Action::Unload => {
                 let state = lifecycle::enter(

@@ -16,10 +16,6 @@ const RESOLVE: &str = "
     FROM unnest($1::text[], $2::text[]) WITH ORDINALITY AS keys (wanted, key, place) LEFT JOIN LATERAL (
         SELECT account, import_id FROM legacy_numbers WHERE number = wanted OFFSET 0
     ) AS found ON true LEFT JOIN imports USING (import_id) ORDER BY place";
-const UPSERT: &str = "
-    INSERT INTO legacy_numbers (number, account, import_id) SELECT *, $3::text FROM unnest($1::text[], $2::text[])
-    ON CONFLICT (number) DO UPDATE SET account = excluded.account, import_id = excluded.import_id
-    WHERE legacy_numbers.account <> excluded.account";
 const INSERT_REQUESTS: &str = "INSERT INTO legacy_requests (number, idempotency_key) SELECT * FROM unnest($1::text[], $2::text[]) ON CONFLICT DO NOTHING";
 
 fn state(row: &Row) -> Result<Option<ImportState>, Failure> {
@@ -73,32 +69,6 @@ fn target(row: &Row, is_message: bool) -> Result<AliasTarget, Failure> {
 
 async fn resolve(tx: &Transaction, records: &Records<'_>) -> Result<Vec<Row>, Failure> {
     tx.query(RESOLVE, &[&records.keys(|it| it.number("number")), &records.keys(|it| it.text("key"))]).await
-}
-
-pub(super) async fn load_numbers(
-    tx: &Transaction,
-    records: &Records<'_>,
-    result: &mut BatchResult,
-) -> Result<(), Failure> {
-    let mut owners = Vec::with_capacity(records.all.len());
-    for row in resolve(tx, records).await? {
-        let is_free = matches!(state(&row)?, None | Some(ImportState::Returned | ImportState::Discarded));
-        owners.push(
-            row.try_get::<_, Option<String>>("import_id")?
-                .filter(|owner| !is_free && owner != records.import),
-        );
-    }
-    let with_owners = records.indexed().zip(owners).map(|((index, record), owner)| (index, (record, owner)));
-    let rows = accepted(with_owners, result, |(record, owner)| {
-        record.allow(&[&["number", "account", "customer"]])?;
-        owner.map_or(Ok(()), |owner| Err(format!("the import {owner} already has this number")))?;
-        Ok((record.number("number")?, record.account(records.import, "account")?.to_string()))
-    });
-    if !records.dry_run {
-        tx.query(UPSERT, &[&column(&rows, |row| row.0), &column(&rows, |row| &row.1), &records.import])
-            .await?;
-    }
-    Ok(())
 }
 
 /// The directory stores only the bank's account number, so a number that leads to another account counts as missing.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::import::{ImportState, ImportStatus, RecordBatch};
+use dujiang_api::import::{ImportState, ImportStatus, ImportVerdict, RecordBatch};
 use dujiang_sdk::{Code, Failure, Transaction};
 
 use super::fallback;
@@ -12,41 +12,62 @@ use crate::common::rows::enum_from_text;
 const BARRIER: &str = "SELECT pg_advisory_xact_lock(1684826988, 2)";
 /// Takes that lock before the import's row lock, in the same order as a change of state, and passes the fence.
 const ENTER: &str = "SELECT booking_day(), set_config('bank.is_importing', 'on', true)";
-const STATE: &str = "SELECT state FROM imports WHERE import_id = $1";
+const PROGRESS: &str =
+    "SELECT state, revision, is_reconciled, unreconciled_delta, is_final FROM imports WHERE import_id = $1";
 const LOCK: &str = "SELECT state FROM imports WHERE import_id = $1 FOR NO KEY UPDATE";
 const UPSERT: &str = "
     INSERT INTO imports (import_id, state) VALUES ($1, $2) ON CONFLICT (import_id) DO UPDATE SET state = excluded.state";
-const ADVANCE: &str =
-    "UPDATE imports SET extract_position = $2 WHERE import_id = $1 AND extract_position <= $2 RETURNING 1";
+const ADVANCE: &str = "
+    UPDATE imports SET extract_position = $2, revision = revision + 1, is_reconciled = false,
+        unreconciled_delta = CASE WHEN is_reconciled OR unreconciled_delta = $3 THEN $3::text END
+    WHERE import_id = $1 AND extract_position <= $2 RETURNING 1";
+const RECORD_VERDICT: &str = "
+    UPDATE imports SET is_reconciled = $2, unreconciled_delta = NULL, is_final = $2 AND state = 'held' WHERE import_id = $1";
 const IS_BUSY: &str = "
     SELECT FROM business_day WHERE closing IS NOT NULL AND $1 UNION ALL SELECT FROM splits WHERE NOT is_cleaned_up";
+/// Before the cutover, ended holds count too: each one in the extract would otherwise hide a surplus open one.
 const COUNTS: &str = "
     SELECT CASE WHEN blocks & 3 = 0 THEN 'account' WHEN split_part(product, '.', 1) LIKE '%-loan' THEN 'loan' ELSE 'time-deposit' END, count(*)
     FROM accounts WHERE import_id = $1 GROUP BY 1
     UNION ALL SELECT 'number', count(*) FROM legacy_numbers WHERE import_id = $1
-    UNION ALL SELECT 'hold', count(*) FROM holds JOIN accounts USING (account)
-    WHERE import_id = $1 AND placing_event IS NULL AND holds.state = 'open'";
+    UNION ALL SELECT 'hold', count(*) FROM holds JOIN accounts USING (account) JOIN imports USING (import_id)
+    WHERE import_id = $1 AND placing_event IS NULL AND (holds.state = 'open' OR imports.state IN ('loading', 'held'))";
+
+/// How far an import is loaded and reconciled; the table `imports` describes the fields.
+struct Progress {
+    state: ImportState,
+    revision: u64,
+    is_reconciled: bool,
+    unreconciled_delta: Option<String>,
+    is_final: bool,
+}
 
 fn conflict(import: &str, state: ImportState, action: &str) -> Failure {
     Failure::rejected(Code::Rejected, format!("the import {import} is {state}, and cannot {action}"))
 }
 
-async fn read(tx: &Transaction, sql: &'static str, import: &str) -> Result<Option<ImportState>, Failure> {
-    tx.query_opt(sql, &[&import]).await?.map(|row| enum_from_text(row.try_get(0)?)).transpose()
+async fn lock_if_exists(tx: &Transaction, import: &str) -> Result<Option<ImportState>, Failure> {
+    tx.query_opt(LOCK, &[&import]).await?.map(|row| enum_from_text(row.try_get(0)?)).transpose()
 }
 
 fn not_found(import: &str) -> Failure {
     Failure::rejected(Code::NotFound, format!("there is no import {import}"))
 }
 
-/// The state of an existing import.
-pub(crate) async fn state(tx: &Transaction, import: &str) -> Result<ImportState, Failure> {
-    read(tx, STATE, import).await?.ok_or_else(|| not_found(import))
+async fn progress(tx: &Transaction, import: &str) -> Result<Progress, Failure> {
+    let row = tx.query_opt(PROGRESS, &[&import]).await?.ok_or_else(|| not_found(import))?;
+    Ok(Progress {
+        state: enum_from_text(row.try_get("state")?)?,
+        revision: row.try_get::<_, i64>("revision")?.unsigned_abs(),
+        is_reconciled: row.try_get("is_reconciled")?,
+        unreconciled_delta: row.try_get("unreconciled_delta")?,
+        is_final: row.try_get("is_final")?,
+    })
 }
 
 /// Gives the transaction the import exclusively.
 pub(crate) async fn lock(tx: &Transaction, import: &str) -> Result<ImportState, Failure> {
-    read(tx, LOCK, import).await?.ok_or_else(|| not_found(import))
+    lock_if_exists(tx, import).await?.ok_or_else(|| not_found(import))
 }
 
 /// Locks the import and lets the transaction post to its accounts, if it is in one of the given states.
@@ -61,22 +82,62 @@ pub(crate) async fn enter(
     if states.contains(&state) { Ok(state) } else { Err(conflict(import, state, action)) }
 }
 
-/// Admits a batch, unless it comes from a loader that a newer one has overtaken.
+/// Admits a batch, unless it comes from a loader that a newer one has overtaken. The import must then be reconciled again.
 pub(crate) async fn admit(tx: &Transaction, import: &str, batch: &RecordBatch) -> Result<(), Failure> {
     enter(tx, import, [ImportState::Loading, ImportState::Held], "take records").await?;
-    let advanced =
-        tx.query_opt(ADVANCE, &[&import, &i64::try_from(batch.position).unwrap_or(i64::MAX)]).await?;
+    if progress(tx, import).await?.is_final {
+        return Err(conflict(import, ImportState::Held, "take records after its final reconciliation"));
+    }
+
+    let position = i64::try_from(batch.position).unwrap_or(i64::MAX);
+    let advanced = tx.query_opt(ADVANCE, &[&import, &position, &batch.delta]).await?;
     advanced.map(drop).ok_or_else(|| {
         Failure::rejected(Code::Rejected, format!("the import {import} already has a newer extract"))
     })
 }
 
+/// Records the result of a reconciliation. Rejects one that does not cover every batch.
+pub(crate) async fn record_verdict(
+    tx: &Transaction,
+    import: &str,
+    verdict: &ImportVerdict,
+) -> Result<(), Failure> {
+    let state = lock(tx, import).await?;
+    if !matches!(state, ImportState::Loading | ImportState::Held) {
+        return Err(conflict(import, state, "record a reconciliation"));
+    }
+
+    let progress = progress(tx, import).await?;
+    if progress.revision != verdict.revision {
+        let detail =
+            format!("the import {import} took records during the reconciliation; repeat it after the load");
+        return Err(Failure::rejected(Code::Rejected, detail));
+    }
+
+    let is_covered =
+        verdict.delta.is_none() || progress.is_reconciled || progress.unreconciled_delta == verdict.delta;
+    if verdict.is_clean && !is_covered {
+        let detail = format!(
+            "the import {import} has unreconciled records outside this delta; reconcile a full extract"
+        );
+        return Err(Failure::rejected(Code::Rejected, detail));
+    }
+
+    tx.query(RECORD_VERDICT, &[&import, &verdict.is_clean]).await.map(drop)
+}
+
 /// Changes the state. When it commits, no transaction that the new state forbids is still running.
 pub(crate) async fn change(tx: &Transaction, import: &str, next: ImportState) -> Result<(), Failure> {
     tx.query(BARRIER, &[]).await?;
-    match read(tx, LOCK, import).await? {
+    match lock_if_exists(tx, import).await? {
         Some(state) if !state.permits(next) => {
             return Err(conflict(import, state, &format!("become {next}")));
+        }
+        Some(ImportState::Held)
+            if next == ImportState::Live && !progress(tx, import).await?.is_reconciled =>
+        {
+            let action = "become live without a clean reconciliation after its last load; reconcile it";
+            return Err(conflict(import, ImportState::Held, action));
         }
         None if !matches!(next, ImportState::Loading | ImportState::Discarded) => {
             return Err(not_found(import));
@@ -94,7 +155,8 @@ pub(crate) async fn change(tx: &Transaction, import: &str, next: ImportState) ->
 }
 
 pub(crate) async fn status(tx: &Transaction, import: &str) -> Result<ImportStatus, Failure> {
-    let mut status = ImportStatus { state: state(tx, import).await?, pending: 0, blockers: Vec::new() };
+    let Progress { state, revision, is_reconciled, .. } = progress(tx, import).await?;
+    let mut status = ImportStatus { state, revision, is_reconciled, pending: 0, blockers: Vec::new() };
     if matches!(status.state, ImportState::Live | ImportState::Draining | ImportState::Sealed) {
         (status.pending, status.blockers) = fallback::obstacles(tx, import).await?;
     }

@@ -15,3 +15,4 @@ pub(crate) mod lifecycle;
 mod position;
 pub(crate) mod record;
 pub(crate) mod record_types;
+mod reservations;

@@ -154,7 +154,9 @@ impl StoredAccount {
             "number".to_owned(),
             row.try_get::<_, Option<String>>("legacy_number")?.unwrap_or_default(),
         );
-        let limit = -row.try_get::<_, i64>("limit_minor")?;
+        // The limit of a loan is its principal.
+        let is_managed: bool = row.try_get("is_managed")?;
+        let limit = if is_managed { 0 } else { -row.try_get::<_, i64>("limit_minor")? };
         for (name, minor) in [
             ("balance", self.position.balance),
             ("accrued_interest", self.position.accrued),

@@ -6,7 +6,7 @@ use dujiang_api::import::{BatchResult, Fields, RecordRole, RecordType};
 use dujiang_sdk::{Code, Failure, Transaction};
 
 use super::record::{Records, fields};
-use super::{accounts, customers, directory, general_ledger, holds};
+use super::{accounts, customers, directory, general_ledger, holds, reservations};
 
 fn names(names: &[&str]) -> Vec<String> {
     names.iter().map(|name| (*name).to_owned()).collect()
@@ -35,7 +35,7 @@ pub(crate) fn describe() -> Vec<RecordType> {
         numbers: names(&["overdraft_limit", "rate", "months", "instalments"]),
         groupings: groupings.map(names).into(),
         references,
-        implies: BTreeMap::from([("number".to_owned(), own_number.clone())]),
+        reserves: BTreeMap::from([("number".to_owned(), own_number.clone())]),
         ..new(name, &["customer", "number"], "customer")
     };
     vec![
@@ -74,7 +74,7 @@ pub(crate) async fn load(tx: &Transaction, records: &Records<'_>) -> Result<Batc
         "customer" => customers::load(tx, records, &mut result).await,
         "account" | "time-deposit" | "loan" => accounts::load(tx, records, &mut result).await,
         "hold" => holds::load(tx, records, &mut result).await,
-        "number" => directory::load_numbers(tx, records, &mut result).await,
+        "number" => reservations::load(tx, records, &mut result).await,
         "request" => directory::load_requests(tx, records, &mut result).await,
         "ledger" => general_ledger::load(tx, records, &mut result).await,
         kind => Err(unknown(kind)),

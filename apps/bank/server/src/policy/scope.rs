@@ -174,7 +174,7 @@ impl Scope {
             | ("POST", "imports/{key}/{import}/lookup" | "imports/{key}/{import}/totals") => {
                 Self::ImportsRead
             }
-            ("PUT", "imports/{key}/{import}")
+            ("PUT", "imports/{key}/{import}" | "imports/{key}/{import}/reconciliation")
             | ("GET", "imports/{key}/{import}/export")
             | ("POST", "imports/{key}/{import}/records" | "imports/{key}/{import}/unload") => {
                 Self::ImportsWrite

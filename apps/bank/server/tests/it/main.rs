@@ -15,6 +15,7 @@ mod fence;
 mod first_day;
 mod general_ledger;
 mod holds;
+mod imports;
 mod ledger;
 mod messages;
 mod officers;

@@ -8,6 +8,7 @@ mod cross_unit;
 mod double_entry;
 mod family;
 mod holds;
+mod imports;
 mod reconciliation;
 mod report;
 mod snapshot;
@@ -102,6 +103,7 @@ fn check(
     }
     cross_unit::check(all, violations);
     reconciliation::check_keys(all, violations);
+    imports::check(all, violations);
     journal.map(|journal| {
         holds::reconcile(all, journal, complete_history, violations);
         reconciliation::check(all, journal, lost, complete_history, violations)

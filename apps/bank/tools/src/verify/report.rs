@@ -55,6 +55,8 @@ pub enum Rule {
     NotSettled,
     /// An account is stored in the unit that owns its slot.
     Misplaced,
+    /// An account of a legacy system exists once across all units.
+    ImportedTwice,
     /// Only one replica of a unit accepts writes.
     SplitBrain,
 }

@@ -67,6 +67,8 @@ pub(super) struct Account {
     pub(super) balance_minor: i64,
     /// Total of open holds.
     pub(super) held_minor: i64,
+    /// Its number in the legacy system, unless its import was discarded or returned.
+    pub(super) legacy_number: Option<String>,
 }
 
 /// A hold on an account.
@@ -217,8 +219,9 @@ pub(super) async fn read(primary: &Primary) -> Result<Ledger, Failure> {
         Ok(())
     })
     .await?;
-    let query =
-        "SELECT account, customer, currency::text, limit_minor, balance_minor, held_minor FROM accounts";
+    let query = "SELECT account, customer, currency::text, limit_minor, balance_minor, held_minor, \
+                 CASE WHEN import_id NOT IN (SELECT import_id FROM imports WHERE state IN ('discarded', 'returned')) \
+                 THEN legacy_number END FROM accounts";
     for_each_row(primary, "accounts", query, |row| {
         let account = Account {
             customer: row.try_get(1)?,
@@ -226,6 +229,7 @@ pub(super) async fn read(primary: &Primary) -> Result<Ledger, Failure> {
             limit_minor: row.try_get(3)?,
             balance_minor: row.try_get(4)?,
             held_minor: row.try_get(5)?,
+            legacy_number: row.try_get(6)?,
         };
         ledger.accounts.insert(row.try_get(0)?, account);
         Ok(())

@@ -22,7 +22,9 @@ const TABLES: &str = "
     CREATE TABLE splits ();
     CREATE TABLE customers (customer text, name text);
     CREATE TABLE accounts (account text, customer text, currency text, limit_minor bigint, balance_minor bigint,
-        held_minor bigint NOT NULL DEFAULT 0);
+        held_minor bigint NOT NULL DEFAULT 0, import_id text, legacy_number text);
+    CREATE TABLE imports (import_id text, state text);
+    INSERT INTO imports VALUES ('one', 'live'), ('two', 'live'), ('abandoned', 'discarded');
     CREATE TABLE postings (posting uuid, kind text, state text, account text, to_account text, amount_minor bigint,
         currency text, text text, idempotency_key text, peer_posting uuid, reverses uuid, reason text);
     CREATE TABLE entries (entry bigserial, posting uuid, account text, amount_minor bigint, currency text,
@@ -254,7 +256,7 @@ fn second_unit(_payer: &str, far: &str) -> String {
     let (arrived, out) = (uuid(101), uuid(3));
     format!(
         "INSERT INTO customers VALUES ('c3');
-         INSERT INTO accounts VALUES ('{far}', 'c3', 'CNY', 0, 200);
+         INSERT INTO accounts VALUES ('{far}', 'c3', 'CNY', 0, 200, 0, 'one', '620001');
          INSERT INTO postings VALUES
            ('{arrived}', 'transfer_in', 'completed', '{far}', NULL, 200, 'CNY', '', NULL, '{out}');
          INSERT INTO entries (posting, account, amount_minor, currency, balance_after) VALUES

@@ -53,6 +53,10 @@ fn injections() -> Vec<(&'static str, u8, String, Vec<Rule>)> {
             format!("INSERT INTO accounts VALUES ('{}', 'c1', 'CNY', 0, 0)", account(3, 9)),
             vec![Rule::NotInJournal],
         ),
+        ("imported_here", 1, set("accounts", "import_id = 'two', legacy_number = '620002'", "true"), vec![Rule::ImportedTwice]),
+        ("imported_elsewhere", 1, set("accounts", "import_id = 'two', legacy_number = '620001'", "account = '{a}'"),
+            vec![Rule::ImportedTwice]),
+        ("import_discarded", 1, set("accounts", "import_id = 'abandoned', legacy_number = '620001'", "account = '{b}'"), vec![]),
         ("closed", 2, "DELETE FROM customers".into(), vec![Rule::AcknowledgedMissing, Rule::Misplaced]),
         ("limit", 1, set("accounts", "limit_minor = 1", "account = '{b}'"), vec![Rule::Altered, Rule::BelowLimit]),
         (

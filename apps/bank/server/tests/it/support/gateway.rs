@@ -240,6 +240,7 @@ fn slot(path: &str) -> Option<Slot> {
     let mut segments = path.trim_start_matches('/').split('/');
     let (_v1, kind, key) = (segments.next()?, segments.next()?, segments.next()?);
     match kind {
+        "imports" => key.get(..5)?.parse::<SlotRange>().ok().map(|range| range.first),
         "customers" | "products" | "rates" | "members" => Some(slot_of(key.as_bytes())),
         "accounts" | "messages" => key.parse().ok().map(AccountNumber::slot),
         _ => None,

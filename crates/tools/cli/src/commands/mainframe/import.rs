@@ -228,6 +228,9 @@ impl Job {
             .map_err(failed)?
             .iter()
             .all(|unit| matches!(unit.state, ImportState::Loading | ImportState::Held));
+        if is_takeover {
+            self.import.require_own(client).await?;
+        }
         let mut breaks = FindingsFile::create(&self.out, "breaks.csv", csv::Writer::from_writer)?;
         let result = reconcile(
             &extract,
@@ -267,8 +270,13 @@ impl Job {
         self.import.require_rehearsal(client, "a parallel run posts transactions").await?;
         self.import.require_own(client).await?;
         let (extract, target) = (self.extract()?, self.import.connect(client, data).await?);
-        let states: Vec<_> = target.status().await.map_err(failed)?.iter().map(|unit| unit.state).collect();
-        if states.contains(&ImportState::Loading) {
+        let units = target.status().await.map_err(failed)?;
+        // The units would refuse too, but only once the import is held, when `load` can no longer correct it.
+        if units.iter().any(|unit| !unit.is_reconciled) {
+            return Err(Failure::failed(format!("the import {} is not reconciled", self.import.name))
+                .hint("run `dujiang mainframe reconcile` with the extract that is loaded"));
+        }
+        if units.iter().any(|unit| unit.state == ImportState::Loading) {
             target.set_state(ImportState::Held).await.map_err(failed)?;
         }
         target.set_state(ImportState::Live).await.map_err(failed)?;

@@ -1,0 +1,81 @@
+//! Reserves legacy numbers in the directory. An account's number is reserved before the account is opened.
+//!
+//! A number has one row, in the unit that it hashes to, whichever import or customer names it.
+
+use std::collections::HashMap;
+
+use dujiang_api::import::BatchResult;
+use dujiang_sdk::{Failure, Transaction};
+
+use super::record::{Records, accepted, column};
+
+/// Serializes imports, which would otherwise both find a number free. There is no row to lock yet.
+const LOCK: &str = "SELECT pg_advisory_xact_lock('legacy_numbers'::regclass::oid::bigint)";
+/// The numbers that are taken, each with its import. Within an import, only a card can move to another account.
+const CONFLICTS: &str = "
+    SELECT new.number, import_id
+    FROM unnest($1::text[], $2::text[], $3::boolean[]) AS new (number, account, is_account_number)
+    CROSS JOIN LATERAL (SELECT * FROM legacy_numbers WHERE number = new.number OFFSET 0) AS old JOIN imports USING (import_id)
+    WHERE state NOT IN ('returned', 'discarded')
+        AND (import_id <> $4 OR old.account <> new.account AND (old.is_account_number OR new.is_account_number))";
+const UPSERT: &str = "
+    INSERT INTO legacy_numbers (number, account, is_account_number, import_id)
+    SELECT *, $4::text FROM unnest($1::text[], $2::text[], $3::boolean[])
+    ON CONFLICT (number) DO UPDATE
+    SET account = excluded.account, is_account_number = excluded.is_account_number, import_id = excluded.import_id
+    WHERE legacy_numbers.account <> excluded.account";
+
+struct Reservation<'a> {
+    number: &'a str,
+    /// The bank's number of the account.
+    account: String,
+    is_account_number: bool,
+}
+
+async fn query(
+    tx: &Transaction,
+    sql: &'static str,
+    import: &str,
+    rows: &[(usize, Reservation<'_>)],
+) -> Result<Vec<tokio_postgres::Row>, Failure> {
+    let numbers = column(rows, |row| row.number);
+    let accounts = column(rows, |row| &row.account);
+    let flags = column(rows, |row| row.is_account_number);
+    tx.query(sql, &[&numbers, &accounts, &flags, &import]).await
+}
+
+pub(super) async fn load(
+    tx: &Transaction,
+    records: &Records<'_>,
+    result: &mut BatchResult,
+) -> Result<(), Failure> {
+    let rows = accepted(records.indexed(), result, |record| {
+        record.allow(&[&["number", "account", "customer"]])?;
+        let number = record.number("number")?;
+        Ok(Reservation {
+            number,
+            account: record.account(records.import, "account")?.to_string(),
+            is_account_number: number == record.number("account")?,
+        })
+    });
+
+    if !records.dry_run {
+        tx.query(LOCK, &[]).await?;
+    }
+    let mut owners = HashMap::<String, String>::new();
+    for row in query(tx, CONFLICTS, records.import, &rows).await? {
+        owners.insert(row.try_get("number")?, row.try_get("import_id")?);
+    }
+    let rows = accepted(rows, result, |row| match owners.get(row.number) {
+        None => Ok(row),
+        Some(owner) if owner == records.import => {
+            Err("number: belongs to another account or customer; start a new import".to_owned())
+        }
+        Some(owner) => Err(format!("number: the import {owner} already has it")),
+    });
+
+    if !records.dry_run {
+        query(tx, UPSERT, records.import, &rows).await?;
+    }
+    Ok(())
+}

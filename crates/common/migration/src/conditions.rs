@@ -1,0 +1,103 @@
+//! The conditions under `when`. One that cannot be evaluated is an error, never false.
+
+use dujiang_api::import::Fields;
+use dujiang_mainframe::NumberFormat;
+
+use crate::decimal::Decimal;
+use crate::error::Error;
+use crate::items::Values;
+use crate::template::{Tables, Template};
+
+struct Condition {
+    template: Template,
+    expected: String,
+    is_negated: bool,
+    /// Whether the template yields a number, which equals the expected one however many zeros either has.
+    is_numeric: bool,
+}
+
+/// The parsed conditions of a rule.
+pub(crate) struct Conditions(Vec<Condition>);
+
+impl Conditions {
+    /// `format_of` describes the numeric items. Fails if a number is compared with text, which it could never equal.
+    pub(crate) fn parse(
+        when: &Fields,
+        format_of: &dyn Fn(&str) -> Option<NumberFormat>,
+    ) -> Result<Self, Error> {
+        let mut conditions = Vec::new();
+        for (text, value) in when {
+            let template = Template::parse(text)?;
+            if template.inputs().next().is_none() {
+                return Err(Error(format!("the condition {text:?} reads no item; write it as ${{ITEM}}")));
+            }
+
+            let expected = value.strip_prefix('!').unwrap_or(value).to_owned();
+            let is_numeric = template.yields_number(|item| format_of(item).is_some());
+            // An identifier can have more digits than a decimal.
+            let is_integer = expected.parse::<i128>().is_ok();
+            if is_numeric && !is_integer && Decimal::parse(&expected).is_none() {
+                return Err(Error(format!("{text} is a number, and never equals {expected:?}")));
+            }
+
+            conditions.push(Condition { template, expected, is_negated: value.starts_with('!'), is_numeric });
+        }
+        Ok(Self(conditions))
+    }
+
+    /// Whether all hold. As with SQL's `AND`, a false one decides even if another is unknown, so a test of the record's type
+    /// can guard an item that only this type has.
+    pub(crate) fn hold(&self, values: &Values, tables: &Tables) -> Result<bool, Error> {
+        let mut result = Ok(true);
+        for condition in &self.0 {
+            match condition.template.render(values, tables) {
+                Ok(actual) if condition.equals(&actual) == condition.is_negated => return Ok(false),
+                Ok(_) => {}
+                Err(cause) => result = Err(Error(cause)),
+            }
+        }
+        result
+    }
+}
+
+impl Condition {
+    fn equals(&self, actual: &str) -> bool {
+        if !self.is_numeric {
+            return actual == self.expected;
+        }
+        match (actual.parse::<i128>(), self.expected.parse::<i128>()) {
+            (Ok(actual), Ok(expected)) => actual == expected,
+            _ => Decimal::parse(actual).is_some_and(|actual| Some(actual) == Decimal::parse(&self.expected)),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn owned<T: FromIterator<(String, String)>>(pairs: &[(&str, &str)]) -> T {
+        pairs.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect()
+    }
+
+    #[test]
+    fn error_is_never_false() {
+        let values = owned(&[("TEXT", "07"), ("NUMBER", "007")]);
+        let format_of = |item: &str| (item == "NUMBER").then_some(NumberFormat::Integer(3));
+        for (when, expected) in [
+            (&[("${NUMBER}", "7")][..], Ok(true)),
+            (&[("${NUMBER}", "!7.00")], Ok(false)),
+            (&[("${TEXT}", "7")], Ok(false)),
+            (&[("${TEXT|abs}", "7.0")], Ok(true)),
+            (&[("${ABSENT}", "1"), ("${TEXT}", "08")], Ok(false)),
+            (&[("${ABSENT}", "1"), ("${TEXT}", "07")], Err("ABSENT: is not part of this record")),
+            (&[("${TEXT|lookup:codes}", "!no")], Err("TEXT: has no entry in the lookup codes")),
+            (&[("${NUMBER}", "ZERO")], Err("${NUMBER} is a number, and never equals \"ZERO\"")),
+            (&[("TEXT", "07")], Err("the condition \"TEXT\" reads no item; write it as ${ITEM}")),
+        ] {
+            let actual = Conditions::parse(&owned(when), &format_of)
+                .and_then(|parsed| parsed.hold(&values, &Tables::new()));
+            assert_eq!(actual.map_err(String::from), expected.map_err(String::from), "{when:?}");
+        }
+    }
+}
