@@ -17,6 +17,7 @@ mod first_day;
 mod general_ledger;
 mod holds;
 mod incoming_payments;
+mod imports;
 mod ledger;
 mod messages;
 mod officers;

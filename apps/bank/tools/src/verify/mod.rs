@@ -9,6 +9,7 @@ mod double_entry;
 mod family;
 mod holds;
 mod incoming_payments;
+mod imports;
 mod reconciliation;
 mod report;
 mod snapshot;
@@ -104,6 +105,7 @@ fn check(
     cross_unit::check(all, violations);
     incoming_payments::check(all, violations);
     reconciliation::check_keys(all, violations);
+    imports::check(all, violations);
     journal.map(|journal| {
         holds::reconcile(all, journal, complete_history, violations);
         reconciliation::check(all, journal, lost, complete_history, violations)

@@ -249,6 +249,7 @@ fn slot(path: &str) -> Option<Slot> {
     let (_v1, kind, key) = (segments.next()?, segments.next()?, segments.next()?);
     match kind {
         "customers" | "products" | "rates" | "members" | "aliases" => Some(slot_of(key.as_bytes())),
+        "imports" => key.get(..5)?.parse::<SlotRange>().ok().map(|range| range.first),
         "accounts" | "messages" => key.parse().ok().map(AccountNumber::slot),
         _ => None,
     }
