@@ -36,7 +36,9 @@ class Dujiang:
         # The JSON output of `up`.
         self.summary = {}
         self._manifest = self._directory / "manifest.yaml"
-        self._manifest.write_text(re.sub(r"\b127\.0\.", f"{NET}.", EXAMPLE.read_text()))
+        # Published times are those of the default timing profile.
+        example = EXAMPLE.read_text().replace("timing: patient", "timing: fast")
+        self._manifest.write_text(re.sub(r"\b127\.0\.", f"{NET}.", example))
 
     def __enter__(self):
         return self

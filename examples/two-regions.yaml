@@ -156,6 +156,10 @@ resources:
   - { kind: Environment, name: qingshen-mobile-dev, zone: dev-test }
   - { kind: Environment, name: qingshen-mobile-edge, zone: dmz }
 
+# All data centers share this machine with your other work, so a primary keeps its lease through a stall of 8 s, and a
+# failover takes about 12 s. The default profile, `fast`, fails over in under 5 s. See docs/reference/timing.md.
+timing: patient
+
 # A unit fails over automatically if that loses no data. With `failover: strict`, the default under `production: true`,
 # an operator must allow a second failover within ten minutes, or one to an overloaded host.
 

@@ -70,7 +70,7 @@ impl Cluster {
 
     /// Like [`Self::prepare`] with a witness, for [`Self::up_ha`].
     pub fn prepare_with_witness() -> Result<Self, Failure> {
-        let cluster = Self::prepare()?;
+        let cluster = Self::prepare()?.with_fast_failover()?;
         let witness =
             format!("witness: {{ name: {WITNESS}, network: {}.14.0/24 }}\n", cluster.networks.prefix);
         let mut text = fs::read_to_string(cluster.manifest()).map_err(failed("read the manifest"))?;
@@ -112,6 +112,14 @@ impl Cluster {
         Ok(self)
     }
 
+    /// Selects the default timing profile, for a test that measures a failover or needs a lease to expire.
+    pub fn with_fast_failover(self) -> Result<Self, Failure> {
+        let text = fs::read_to_string(self.manifest()).map_err(failed("read the manifest"))?;
+        fs::write(self.manifest(), text.replace("timing: patient\n", ""))
+            .map_err(failed("write the manifest"))?;
+        Ok(self)
+    }
+
     /// Starts a platform and waits until it is healthy.
     pub async fn start() -> Result<Self, Failure> {
         let cluster = Self::prepare()?;
@@ -120,9 +128,9 @@ impl Cluster {
         Ok(cluster)
     }
 
-    /// Like [`Self::start`] with a replicated control plane.
+    /// Like [`Self::start`] with a replicated control plane and the default timing profile.
     pub async fn start_ha() -> Result<Self, Failure> {
-        Self::prepare()?.up_ha().await
+        Self::prepare()?.with_fast_failover()?.up_ha().await
     }
 
     /// Runs `up --ha` and waits until the platform is healthy.

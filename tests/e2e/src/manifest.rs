@@ -26,7 +26,7 @@ pub struct Networks {
 pub(crate) fn manifest(networks: &Networks, lists: Option<&[&str]>) -> String {
     use std::fmt::Write as _;
     let prefix = &networks.prefix;
-    let mut text = format!("platform: test-{}\n", prefix.replace('.', "-"));
+    let mut text = format!("platform: test-{}\ntiming: patient\n", prefix.replace('.', "-"));
     if !prefix.starts_with("127.") {
         text.push_str("allow_non_loopback: true\n");
     }

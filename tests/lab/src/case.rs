@@ -22,7 +22,7 @@ use serde::{Deserialize, Serialize};
 use crate::clients::{Loads, LocalClients};
 use crate::clock::Clock;
 use crate::disk::Disk;
-use crate::fault::{FAULT_DURATION, Fault, Injector, Target};
+use crate::fault::{Fault, Injector, Target};
 use crate::payments;
 use crate::topology::Lab;
 use crate::tunnels;
@@ -156,7 +156,7 @@ impl Testbed {
         if let (Some(clock), Some(launcher)) = (&clock, nets.launchers.first_mut()) {
             launcher.extend(clock.launcher());
         }
-        let cluster = Cluster::prepare_in(nets)?.with_lists(&[])?.up_ha().await?;
+        let cluster = Cluster::prepare_in(nets)?.with_lists(&[])?.with_fast_failover()?.up_ha().await?;
         let disk = if extras.disk { Some(Disk::install(cluster.data(), &first_dc())?) } else { None };
         cluster.wait_healthy().await?;
         tunnels::open(lab, &cluster);
@@ -224,6 +224,7 @@ impl Testbed {
             _ => Some(self.load(Mix::default()).await?),
         };
         let mut result = CaseResult::default();
+        let before = self.status().await?;
         tokio::time::sleep(WARM_UP).await;
         let mut cut_off = self.cut_off().await?;
         if let Err(reason) = self.enter_phase(phase, &target).await? {
@@ -234,6 +235,9 @@ impl Testbed {
             result.not_injected = self.inject_and_heal(fault, phase, &target, &mut cut_off).await?;
             self.await_recovery(&mut result, load.as_ref().map(Loads::run)).await?;
             self.await_closed(&mut result, cut_off).await?;
+            if fault.is_tolerated() && !matches!(phase, Activity::Move | Activity::Failover) {
+                result.failures.extend(raised_epochs(&before, &self.status().await?));
+            }
             if let Some(load) = load {
                 let run = load.run().to_owned();
                 result.transactions = load.stop().await?.1.total.acknowledged;
@@ -263,7 +267,7 @@ impl Testbed {
         };
         cut_off.release();
         let effective = fault != Fault::IgnoresShutdown || self.shut_down(phase, target).await;
-        tokio::time::sleep(FAULT_DURATION).await;
+        tokio::time::sleep(fault.duration()).await;
         self.injector.heal(active, &[])?;
         Ok((!effective).then(|| "no primary received a shutdown request".to_owned()))
     }
@@ -420,6 +424,15 @@ impl Testbed {
         }
         Ok(postmaster.kill()?)
     }
+}
+
+/// Describes each unit whose epoch has changed.
+fn raised_epochs(before: &Status, after: &Status) -> Vec<String> {
+    let raised = before
+        .units
+        .iter()
+        .filter(|(name, view)| view.unit.status.epoch != after.units[*name].unit.status.epoch);
+    raised.map(|(name, _)| format!("the stall raised the epoch of {name}")).collect()
 }
 
 fn is_changing(status: &Status, unit: &UnitId) -> bool {

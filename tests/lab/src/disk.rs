@@ -133,17 +133,24 @@ impl Disk {
         self.mount()
     }
 
+    /// Stalls writes once. [`Throttle::end`] waits for the end of the stall.
+    pub fn stall(&self, duration: Duration) -> io::Result<Throttle> {
+        self.require_loop_device()?;
+        let dir = text(&self.dir);
+        Ok(Throttle { stop: Arc::default(), thread: thread::spawn(move || freeze_once(&dir, duration)) })
+    }
+
     /// Stalls writes periodically until [`Throttle::end`].
     pub fn slow(&self) -> io::Result<Throttle> {
         self.require_loop_device()?;
         let stop = Arc::new(AtomicBool::new(false));
         let (stopped, dir) = (Arc::clone(&stop), text(&self.dir));
         // Fail early if freezing is not supported.
-        freeze_once(&dir)?;
+        freeze_once(&dir, FROZEN_TIME)?;
         let thread = thread::spawn(move || -> io::Result<()> {
             while !stopped.load(Ordering::Relaxed) {
                 thread::sleep(THAWED_TIME);
-                freeze_once(&dir)?;
+                freeze_once(&dir, FROZEN_TIME)?;
             }
             Ok(())
         });
@@ -167,9 +174,8 @@ impl Throttle {
 }
 
 /// Freezes and thaws in one subprocess, so that a stalled test cannot leave the file system frozen.
-fn freeze_once(dir: &str) -> io::Result<()> {
-    let script =
-        format!("fsfreeze -f \"$0\" && {{ sleep {}; fsfreeze -u \"$0\"; }}", FROZEN_TIME.as_secs_f64());
+fn freeze_once(dir: &str, duration: Duration) -> io::Result<()> {
+    let script = format!("fsfreeze -f \"$0\" && {{ sleep {}; fsfreeze -u \"$0\"; }}", duration.as_secs_f64());
     run("sh", &["-c", &script, dir])
 }
 

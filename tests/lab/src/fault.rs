@@ -56,11 +56,15 @@ pub enum Fault {
     ClockBack,
     OutOfMemory,
     IgnoresShutdown,
+    // Stalls, with their duration in seconds.
+    StallAgent(u8),
+    StallControl(u8),
+    StallDisk(u8),
 }
 
 impl Fault {
     /// All faults, in matrix order.
-    pub const ALL: [Self; 33] = [
+    pub const ALL: [Self; 45] = [
         Self::KillControl,
         Self::KillEtcd,
         Self::KillAgent,
@@ -94,11 +98,38 @@ impl Fault {
         Self::ClockBack,
         Self::OutOfMemory,
         Self::IgnoresShutdown,
+        Self::StallAgent(1),
+        Self::StallAgent(2),
+        Self::StallAgent(4),
+        Self::StallAgent(8),
+        Self::StallControl(1),
+        Self::StallControl(2),
+        Self::StallControl(4),
+        Self::StallControl(8),
+        Self::StallDisk(1),
+        Self::StallDisk(2),
+        Self::StallDisk(4),
+        Self::StallDisk(8),
     ];
+
+    /// How long the fault lasts in the matrix.
+    pub fn duration(self) -> Duration {
+        match self {
+            Self::StallAgent(seconds) | Self::StallControl(seconds) | Self::StallDisk(seconds) => {
+                Duration::from_secs(seconds.into())
+            }
+            _ => FAULT_DURATION,
+        }
+    }
+
+    /// Whether this is a stall that must not raise the epoch of a serving unit under the timing profile `fast`.
+    pub fn is_tolerated(self) -> bool {
+        matches!(self, Self::StallAgent(..=1) | Self::StallControl(_) | Self::StallDisk(..=8))
+    }
 
     /// Whether the fault needs a [`Disk`].
     pub fn needs_disk(self) -> bool {
-        matches!(self, Self::DiskFull | Self::DiskReadOnly | Self::DiskSlow)
+        matches!(self, Self::DiskFull | Self::DiskReadOnly | Self::DiskSlow | Self::StallDisk(_))
     }
 
     /// Whether the fault needs a [`Clock`].
@@ -174,6 +205,11 @@ impl fmt::Display for Fault {
             Self::ClockBack => "clock jumps 1 h back",
             Self::OutOfMemory => "OOM kill of a PostgreSQL backend",
             Self::IgnoresShutdown => "PostgreSQL ignores a fast shutdown",
+            Self::StallAgent(seconds) => return write!(f, "stall of the agent for {seconds} s"),
+            Self::StallControl(seconds) => {
+                return write!(f, "stall of the control plane leader for {seconds} s");
+            }
+            Self::StallDisk(seconds) => return write!(f, "stall of the disk for {seconds} s"),
         })
     }
 }
@@ -267,9 +303,13 @@ impl Injector {
                 processes::kill_all(self.cluster.data(), Some(&target.dc))?;
                 Undo::PowerOn(target.dc.clone())
             }
-            Fault::FreezeControl => Self::freeze(self.processes(&Kind::Control, &target.leader)?)?,
+            Fault::FreezeControl | Fault::StallControl(_) => {
+                Self::freeze(self.processes(&Kind::Control, &target.leader)?)?
+            }
             Fault::FreezeEtcd => Self::freeze(self.processes(&Kind::Etcd, &target.leader)?)?,
-            Fault::FreezeAgent => Self::freeze(self.processes(&Kind::Agent, &target.dc)?)?,
+            Fault::FreezeAgent | Fault::StallAgent(_) => {
+                Self::freeze(self.processes(&Kind::Agent, &target.dc)?)?
+            }
             Fault::FreezePostgres => Self::freeze(self.databases(target, |_| true)?)?,
             Fault::OutOfMemory => {
                 let session = |title: &str| BACKEND_TITLES.iter().any(|name| title.contains(name));
@@ -291,6 +331,7 @@ impl Injector {
                 Undo::Reboot(target.dc.clone())
             }
             Fault::DiskSlow => Undo::Slow(self.disk()?.slow()?),
+            Fault::StallDisk(_) => Undo::Slow(self.disk()?.stall(fault.duration())?),
             Fault::ClockAhead => self.jump(&target.dc, 3_600)?,
             Fault::ClockBack => self.jump(&target.dc, -3_600)?,
             _ => {

@@ -17,8 +17,6 @@ use crate::world::World;
 
 /// Interval between write probes.
 const PROBE: Micros = 200 * MS;
-/// A primary is unhealthy if its last successful probe is older than this.
-const PROBE_MAX: Micros = SECOND;
 /// Timeout of a promotion.
 const PROMOTION_MAX: Micros = 10 * SECOND;
 
@@ -85,7 +83,8 @@ impl World {
                 confirmed: replica.confirmed.clone(),
                 standbys: self.observe_standbys(at),
                 position: Some(Position { timeline: db.timeline(), flushed: Lsn(db.end_of(db.flushed)) }),
-                healthy: self.now.saturating_sub(replica.probed) <= PROBE_MAX,
+                healthy: self.now.saturating_sub(replica.probed)
+                    <= self.options.timing(replica.timing()).probe_ms_max * MS,
             },
         }
     }

@@ -76,7 +76,8 @@ impl World {
             let Some(index) = unit_index(unit) else { continue };
             if may_grant(self.control.unit(index), &report.dc, *epoch) {
                 self.control.units[index].memory.last_grant_ms = now_ms;
-                leases.insert(unit.clone(), Lease { epoch: *epoch, ttl_ms: self.timing.lease_ms });
+                let ttl_ms = self.options.timing(self.control.unit(index).status.timing).lease_ms;
+                leases.insert(unit.clone(), Lease { epoch: *epoch, ttl_ms });
             }
         }
         let reply =
@@ -134,12 +135,14 @@ impl World {
             seen.age_ms = now_ms.saturating_sub(control.gateways_ms.get(dc).copied().unwrap_or(0));
         }
         let record = &control.store.units[unit];
+        let shortens = self.options.has_bug(InjectedBug::ShortenAtOnce);
+        let timing = self.options.timing(if shortens { self.plan.timing } else { record.status.timing });
         let trusting = self.options.has_bug(InjectedBug::UnknownIsAbsent);
-        let guesses = trusting.then(|| with_guesses(record, &memory.reports, self.timing.fresh_ms));
+        let guesses = trusting.then(|| with_guesses(record, &memory.reports, timing.fresh_ms));
         let requested = control.store.operations.iter().find(|operation| {
             operation.status.state == OperationState::Pending && operation.spec.target.name == record.name()
         });
-        let around = SafetyContext::default();
+        let around = SafetyContext { timing: self.plan.timing, ..SafetyContext::default() };
         let view = View {
             unit: record,
             reports: guesses.as_ref().unwrap_or(&memory.reports),
@@ -148,7 +151,7 @@ impl World {
             context: &around,
             now_ms,
             wall: wall(now_ms),
-            timing: &self.timing,
+            timing: &timing,
         };
         let Decision::Change(change) = decide(&view, &mut memory.memory) else { return };
         let elected = record.status.phase == Phase::Electing;
@@ -156,7 +159,7 @@ impl World {
             .spec
             .replicas
             .iter()
-            .any(|dc| view.reports.get(dc).is_none_or(|seen| seen.age_ms > self.timing.fresh_ms));
+            .any(|dc| view.reports.get(dc).is_none_or(|seen| seen.age_ms > timing.fresh_ms));
         if elected && missing && self.options.has_bug(InjectedBug::WaitForAll) {
             return;
         }

@@ -44,12 +44,14 @@ impl World {
                 }
             }
             Fault::Thaw(proc) => self.thaw(proc),
-            Fault::Pause(dc, duration) => {
-                for proc in self.live_processes(dc) {
-                    self.processes.freeze(proc);
+            Fault::Pause(dc, duration) => self.pause(dc, duration),
+            Fault::PauseAll(duration) => {
+                self.fault(Fault::Freeze(Proc::Control, duration));
+                for dc in 0..DC_COUNT {
+                    self.pause(dc, duration);
                 }
-                self.later(duration, Event::Fault(Fault::Resume(dc)));
             }
+            Fault::SetTiming(profile) => self.plan.timing = profile,
             Fault::Resume(dc) => {
                 for proc in self.live_processes(dc) {
                     self.thaw(proc);
@@ -68,7 +70,7 @@ impl World {
                 self.later(duration, Event::Fault(Fault::Reconnect(cut)));
             }
             Fault::Reconnect(cut) => self.net.reconnect(&cut),
-            Fault::Stall(dc, duration) => self.disk_until[dc] = self.now + duration,
+            Fault::Stall(dc, duration) => self.disk_until[dc] = self.disk_until[dc].max(self.now + duration),
             Fault::Backup => self.control.back_up(),
             Fault::Restore => {
                 self.crash(Proc::Control);
@@ -81,6 +83,13 @@ impl World {
                 self.checker.liveness.restart(at.unit);
             }
         }
+    }
+
+    fn pause(&mut self, dc: Dc, duration: Micros) {
+        for proc in self.live_processes(dc) {
+            self.processes.freeze(proc);
+        }
+        self.later(duration, Event::Fault(Fault::Resume(dc)));
     }
 
     /// Redirects half of the faults to a unit's home.

@@ -6,7 +6,8 @@ use dujiang_api::protocol::{AgentReply, AgentReport, PromiseReply, PromiseReques
 use dujiang_api::unit::Unit;
 use dujiang_api::{Epoch, Revision};
 use dujiang_unit::agent::{self, AgentView};
-use dujiang_unit::lease::HeldLease;
+use dujiang_unit::lease::{HeldLease, PROMISE_MS};
+use dujiang_unit::timing::{KILL_MS_MAX, Timing};
 
 use crate::event::{Event, Message};
 use crate::network::Channel;
@@ -20,7 +21,7 @@ const POLL: Micros = 100 * MS;
 /// Interval of the full listing that recovers lost watch events.
 const RESYNC: Micros = SECOND;
 /// Maximum time for a guard to kill its database: the lease margin minus clock drift.
-const KILL_MAX: Micros = 430 * MS;
+const KILL_MAX: Micros = KILL_MS_MAX * MS;
 /// Maximum staleness, in versions, of the record cached on disk.
 const CACHED_MAX: usize = 4;
 /// Reports whose responses are still accepted.
@@ -31,7 +32,7 @@ impl World {
     pub fn start_agent(&mut self, dc: Dc) {
         self.processes.start(Proc::Agent(dc));
         let session = self.fresh_id();
-        let (now_ms, timing) = (self.clock_ms(dc), self.timing);
+        let now_ms = self.clock_ms(dc);
         let agent = &mut self.agents[dc];
         agent.session = session;
         agent.sequence = 0;
@@ -39,7 +40,7 @@ impl World {
         agent.last_response_ms = 0;
         for (replica, guard) in agent.replicas.iter_mut().zip(&agent.guards) {
             let written = std::mem::take(&mut replica.cached);
-            *replica = Replica::new((replica.epoch_seen, replica.primary_epoch), written, now_ms, &timing);
+            *replica = Replica::new((replica.epoch_seen, replica.primary_epoch), written, now_ms);
             replica.lease = guard.lease.map(|(epoch, until_ms)| HeldLease { epoch, until_ms });
         }
         for unit in 0..self.unit_count {
@@ -145,8 +146,17 @@ impl World {
     pub(crate) fn renew(&mut self, dc: Dc) {
         self.send_report(dc);
         self.request_promises(dc);
-        let next = self.timing.renew_ms * MS;
+        let next = if self.is_leaderless(dc) { Timing::FAST.renew_ms } else { self.renew_ms(dc) } * MS;
         self.after(next, Proc::Agent(dc), Event::Renew { dc });
+    }
+
+    /// The shortest renewal interval of the agent's units.
+    fn renew_ms(&self, dc: Dc) -> u64 {
+        Timing::of(self.agents[dc].replicas.iter().map(Replica::timing).min().unwrap_or_default()).renew_ms
+    }
+
+    fn is_leaderless(&self, dc: Dc) -> bool {
+        self.clock_ms(dc).saturating_sub(self.agents[dc].last_response_ms) >= 2 * self.renew_ms(dc)
     }
 
     /// Sends a report with lease renewal requests.
@@ -289,7 +299,7 @@ impl World {
     /// Requests promises from the other agents after two unanswered renewals.
     fn request_promises(&mut self, dc: Dc) {
         let now_ms = self.clock_ms(dc);
-        if now_ms.saturating_sub(self.agents[dc].last_response_ms) < 2 * self.timing.renew_ms {
+        if !self.is_leaderless(dc) {
             return;
         }
         let name = dc_id(dc);
@@ -309,7 +319,7 @@ impl World {
             let Some(epoch) = replica.promise_record().map(|record| record.status.epoch) else { continue };
             let missing: BTreeSet<Dc> = promisers.iter().filter_map(dc_index).collect();
             let number = self.fresh_id();
-            let ttl_ms = self.timing.lease_ms;
+            let ttl_ms = PROMISE_MS;
             for &promiser in &missing {
                 let request = PromiseRequest { unit: unit_id(unit), epoch, dc: name.clone(), ttl_ms };
                 self.send(
@@ -325,10 +335,10 @@ impl World {
 
     pub(crate) fn on_promise_request(&mut self, dc: Dc, round: u64, from: Dc, request: &PromiseRequest) {
         let Some(unit) = unit_index(&request.unit) else { return };
-        let (now_ms, timing) = (self.clock_ms(dc), self.timing);
+        let now_ms = self.clock_ms(dc);
         let replica = self.replica_mut(ReplicaId { dc, unit });
         let known = replica.promise_record().cloned();
-        let reply = replica.promises.request(known.as_ref(), request, &timing, now_ms);
+        let reply = replica.promises.request(known.as_ref(), request, now_ms);
         self.log(Proc::Agent(dc), || {
             format!(
                 "{} {from} about {}: {}",
@@ -346,7 +356,7 @@ impl World {
     }
 
     pub(crate) fn on_promise_response(&mut self, at: ReplicaId, round: u64, from: Dc, reply: &PromiseReply) {
-        let ttl_ms = self.timing.lease_ms;
+        let ttl_ms = PROMISE_MS;
         let replica = self.replica_mut(at);
         let Some(open) = replica.round.as_mut().filter(|open| open.number == round) else { return };
         if !reply.granted {

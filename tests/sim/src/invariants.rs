@@ -286,6 +286,9 @@ impl World {
                 format!("{}: {} at {} became {epoch} at {home}", unit_id(unit), before.epoch, before.home)
             });
         }
+        if self.options.scenario == crate::Scenario::Busy && epoch > before.epoch {
+            self.violate(crate::liveness::STALL_RULE, || format!("{} has epoch {epoch}", unit_id(unit)));
+        }
         if future {
             self.violate("epochs only rise", || format!("{}: a claim has a future epoch", unit_id(unit)));
         }

@@ -8,9 +8,8 @@
 //! *Healthy*: the agent runs and is connected to the control plane, the database and guard are not paused,
 //! the disk responds, WAL flows to and from the other healthy data centers, and slow replay has caught up.
 //!
-//! *Down*: unreachable from the control plane and, for the home, unable to obtain promises. A home whose
-//! gateway still reports is not down after an earlier failover, because flap protection then waits for an
-//! operator.
+//! *Down*: unreachable from the control plane and, for the home, unable to obtain promises. The home of a
+//! strict unit is not down after an earlier failover, because that policy then waits for its return.
 //!
 //! Any other state is *degraded* and requires no progress: a reporting primary keeps its lease even if its
 //! standbys are unreachable.
@@ -23,18 +22,20 @@
 
 use std::collections::BTreeMap;
 
-use dujiang_api::unit::{FailureDomain, Phase};
+use dujiang_api::unit::{FailoverPolicy, FailureDomain, Phase};
 use dujiang_unit::election::complete;
 
 use crate::network::Channel;
 use crate::postgres::Process;
-use crate::state::liveness::{Availability, Situation, bound};
+use crate::state::liveness::{Availability, Situation};
 use crate::topology::{CONTROL_SITE, DC_COUNT, Dc, Proc, ReplicaId, dc_id, dc_index, region_id, unit_id};
 use crate::trace::{Micros, SECOND};
 use crate::world::World;
 
 /// The rule's name.
 pub const RULE: &str = "a unit that can make progress serves in time";
+/// The rule of [`crate::Scenario::Busy`].
+pub const STALL_RULE: &str = "a stall within the profile's limits raises no epoch";
 
 impl World {
     /// Checks a unit against the liveness bound.
@@ -58,7 +59,7 @@ impl World {
         };
         let liveness = &mut self.checker.liveness;
         liveness.longest = liveness.longest.max(now - since);
-        if now - since > bound(&self.timing) {
+        if now - since > self.plan.bound {
             self.violate_progress(unit, since);
         }
     }
@@ -146,7 +147,7 @@ impl World {
         let home = dc_index(&self.control.unit(unit).status.home);
         std::array::from_fn(|dc| {
             if self.is_down(dc, home == Some(dc)) {
-                if home == Some(dc) && self.may_flap(unit, dc) {
+                if home == Some(dc) && self.awaits_home(unit) {
                     Availability::Degraded
                 } else {
                     Availability::Down
@@ -172,11 +173,10 @@ impl World {
             && !lags
     }
 
-    /// True if flap protection may block a failover.
-    fn may_flap(&self, unit: usize, home: Dc) -> bool {
-        self.control.unit(unit).status.last_failover.is_some()
-            && self.processes.runs(Proc::Gateway(home))
-            && self.net.passes(Channel::GatewayControl, home, CONTROL_SITE)
+    /// True if the unit's policy forbids another failover.
+    fn awaits_home(&self, unit: usize) -> bool {
+        let record = self.control.unit(unit);
+        record.spec.failover == FailoverPolicy::Strict && record.status.last_failover.is_some()
     }
 
     fn is_down(&self, dc: Dc, is_home: bool) -> bool {

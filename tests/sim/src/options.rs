@@ -1,6 +1,7 @@
 //! The options of a run: its fault scenario and injected bug.
 
 use clap::ValueEnum;
+use dujiang_api::platform::TimingProfile;
 use dujiang_unit::Timing;
 
 /// The class of faults in a run.
@@ -20,11 +21,15 @@ pub enum Scenario {
     Restored,
     /// As with everything, and synchronous units must survive the loss of a region.
     Regions,
+    /// Agents, the control plane, machines and disks stall within the limits of the timing profile. No epoch may rise.
+    Busy,
+    /// They stall for up to 30 s, also all at once, and units move. Some units have the strict failover policy.
+    Stalls,
 }
 
 impl Scenario {
     /// All scenarios.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 9] = [
         Self::Calm,
         Self::Moves,
         Self::Crashes,
@@ -32,9 +37,11 @@ impl Scenario {
         Self::Everything,
         Self::Restored,
         Self::Regions,
+        Self::Busy,
+        Self::Stalls,
     ];
 
-    /// True if the scenario injects faults.
+    /// True if the scenario injects crashes or network faults.
     pub fn has_faults(self) -> bool {
         self.crashes() || self.cuts()
     }
@@ -49,6 +56,11 @@ impl Scenario {
         matches!(self, Self::Partitions | Self::Everything | Self::Regions)
     }
 
+    /// True if nothing fails, but processes and disks stall.
+    pub fn only_stalls(self) -> bool {
+        matches!(self, Self::Busy | Self::Stalls)
+    }
+
     /// True if the store is replaced by a backup.
     pub fn restores(self) -> bool {
         self == Self::Restored
@@ -56,7 +68,7 @@ impl Scenario {
 
     /// True if clocks run at different rates.
     pub fn drifts(self) -> bool {
-        self.has_faults()
+        self.has_faults() || self.only_stalls()
     }
 
     /// True if some units are asynchronous.
@@ -92,6 +104,10 @@ pub enum InjectedBug {
     WaitForAll,
     /// An agent does not detach a replica from a home it cannot reach.
     DetachIfReached,
+    /// Elections use a shorter timing profile as soon as it is configured.
+    ShortenAtOnce,
+    /// A disk may stall no longer than a report stays fresh.
+    ImpatientProbe,
 }
 
 /// Options of a run.
@@ -133,10 +149,12 @@ impl Options {
         self.injected_bug == Some(bug)
     }
 
-    /// The run's timeouts.
-    pub fn timing(&self) -> Timing {
-        let timing = Timing::default();
+    /// The run's timeouts under a profile.
+    pub fn timing(&self, profile: TimingProfile) -> Timing {
+        let timing = Timing::of(profile);
         let margin_ms = if self.has_bug(InjectedBug::SkipMargin) { 0 } else { timing.margin_ms };
-        Timing { margin_ms, ..timing }
+        let probe_ms_max =
+            if self.has_bug(InjectedBug::ImpatientProbe) { timing.fresh_ms } else { timing.probe_ms_max };
+        Timing { margin_ms, probe_ms_max, ..timing }
     }
 }

@@ -1,6 +1,5 @@
 //! The simulation's global state and event loop.
 
-use dujiang_unit::Timing;
 use rand::{RngExt, SeedableRng};
 use rand_chacha::ChaCha8Rng;
 
@@ -44,8 +43,6 @@ struct Clock {
 pub struct World {
     /// The run's options.
     pub options: Options,
-    /// The control plane's timeouts.
-    pub timing: Timing,
     /// Virtual time.
     pub now: Micros,
     /// The only source of randomness.
@@ -96,12 +93,10 @@ impl World {
             rate: if options.scenario.drifts() { rng.random_range(990_000..=1_010_000) } else { SECOND },
         };
         let clocks = std::array::from_fn(|_| clock(&mut rng));
-        let timing = options.timing();
         let plan = Plan::new(&mut rng, options, unit_count);
         let control = Control::new(&mut rng, unit_count, options);
         let mut world = Self {
             options: options.clone(),
-            timing,
             now: 0,
             queue: Queue::default(),
             processes: Processes::default(),
@@ -112,7 +107,7 @@ impl World {
             plan,
             unit_count,
             control,
-            agents: (0..DC_COUNT).map(|_| Agent::new(unit_count, &timing)).collect(),
+            agents: (0..DC_COUNT).map(|_| Agent::new(unit_count)).collect(),
             gateways: (0..DC_COUNT).map(|_| Gateway::new(unit_count)).collect(),
             clients: Clients::new(&mut rng, unit_count),
             power: [true; DC_COUNT],

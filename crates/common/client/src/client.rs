@@ -58,6 +58,12 @@ impl Client {
         }
     }
 
+    /// A client of the same servers that uses the connections of `http`. [`Self::report_failure`] applies to both.
+    #[must_use]
+    pub fn with_connections(&self, http: reqwest::Client) -> Self {
+        Self { http, ..self.clone() }
+    }
+
     /// Passes the text of each `Warning` header to `handler`.
     #[must_use]
     pub fn on_warning(self, handler: fn(&str)) -> Self {

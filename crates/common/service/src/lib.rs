@@ -5,6 +5,7 @@ pub mod clock;
 pub mod files;
 pub mod http;
 mod isolation;
+pub mod lease_thread;
 pub mod logging;
 pub mod metrics;
 pub mod ports;

@@ -1,24 +1,57 @@
 //! Logging setup: text on a terminal, otherwise JSON lines for the log store. The default level is `info`.
 
 use std::fs::File;
-use std::io::{self, IsTerminal as _};
-use std::sync::Arc;
-use std::{panic, process};
+use std::io::{self, IsTerminal as _, Write};
+use std::sync::mpsc::{SyncSender, sync_channel};
+use std::sync::{Arc, LazyLock};
+use std::{panic, process, thread};
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::fmt::writer::BoxMakeWriter;
 
+use crate::lease_thread;
+
 const ENV_FILTER: &str = "DUJIANG_LOG";
+/// Lines of the lease thread that can wait for the disk. Further ones are dropped.
+const QUEUED_LINES_MAX: usize = 4_096;
+
+static QUEUE: LazyLock<SyncSender<Vec<u8>>> = LazyLock::new(|| {
+    let (sender, lines) = sync_channel::<Vec<u8>>(QUEUED_LINES_MAX);
+    thread::spawn(move || {
+        for line in lines {
+            let _ = io::stderr().write_all(&line);
+        }
+    });
+    sender
+});
+
+/// Standard error, which is usually a file. It never blocks the lease thread, even on a stalled disk.
+struct Stderr;
+
+impl Write for Stderr {
+    fn write(&mut self, line: &[u8]) -> io::Result<usize> {
+        if lease_thread::is_current() {
+            let _ = QUEUE.try_send(line.to_vec());
+        } else {
+            io::stderr().write_all(line)?;
+        }
+        Ok(line.len())
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        Ok(())
+    }
+}
 
 /// Logs to standard error, filtered by `DUJIANG_LOG`.
 pub fn to_stderr() {
-    init(filter(ENV_FILTER), BoxMakeWriter::new(io::stderr), io::stderr().is_terminal());
+    init(filter(ENV_FILTER), BoxMakeWriter::new(|| Stderr), io::stderr().is_terminal());
 }
 
 /// Logs to standard error, filtered by an environment variable plus a fixed directive such as `span=debug`.
 pub fn to_stderr_with(variable: &str, directive: &str) {
     let filter = filter(variable).add_directive(directive.parse().expect("valid filter directive"));
-    init(filter, BoxMakeWriter::new(io::stderr), io::stderr().is_terminal());
+    init(filter, BoxMakeWriter::new(|| Stderr), io::stderr().is_terminal());
 }
 
 /// Logs events and panics to a file, filtered by `DUJIANG_LOG`.
@@ -32,7 +65,7 @@ pub fn abort_on_panic() {
     let report = panic::take_hook();
     panic::set_hook(Box::new(move |panic| {
         report(panic);
-        if std::thread::current().name() != Some(crate::isolation::THREAD_NAME) {
+        if thread::current().name() != Some(crate::isolation::THREAD_NAME) {
             process::abort();
         }
     }));

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use dujiang_api::backend::{BackendSpec, EXTERNAL_SYSTEMS};
 use dujiang_api::host::{Host, HostSpec};
 use dujiang_api::operation::{Operation, OperationSpec};
-use dujiang_api::platform::{Application, ApplicationSpec, DataCenter, DataCenterSpec};
+use dujiang_api::platform::{Application, ApplicationSpec, DataCenter, DataCenterSpec, TimingProfile};
 use dujiang_api::publication::{ApiSpec, SubscriptionSpec};
 use dujiang_api::status::Restored;
 use dujiang_api::unit::{Unit, UnitSpec};
@@ -66,6 +66,11 @@ impl ResourceCache {
         let mut cache = Self { revision: listing.revision, ..Self::default() };
         listing.entries.iter().for_each(|entry| cache.update(&entry.key, Some(entry)));
         cache
+    }
+
+    /// The platform's timing profile.
+    pub fn timing(&self) -> TimingProfile {
+        TimingProfile::of(self.datacenters.values())
     }
 
     /// The control hosts.

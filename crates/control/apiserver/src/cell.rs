@@ -9,6 +9,7 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use dujiang_api::unit::{Unit, UnitStatus};
 use dujiang_api::{DcId, Epoch, Revision};
 use dujiang_service::lock;
+use dujiang_unit::Timing;
 use dujiang_unit::controller::{ControllerState, Decision};
 use dujiang_unit::lease::may_grant;
 use tokio::sync::OwnedMutexGuard;
@@ -108,17 +109,18 @@ impl UnitCell {
         }
     }
 
-    /// Grants and records a lease if the unit allows it.
-    pub(crate) fn grant(&self, dc: &DcId, epoch: Epoch, now_ms: u64) -> bool {
+    /// Grants and records a lease if the unit allows it, and returns its duration in milliseconds.
+    pub(crate) fn grant(&self, dc: &DcId, epoch: Epoch, now_ms: u64) -> Option<u64> {
         let mut state = self.state();
-        let Some(committed) = &state.committed else { return false };
+        let committed = state.committed.as_ref()?;
+        let lease_ms = Timing::of(committed.status.timing).lease_ms;
         let after = state.writing.as_ref().map(|status| Unit { status: status.clone(), ..committed.clone() });
         let granted =
             may_grant(committed, dc, epoch) && after.is_none_or(|after| may_grant(&after, dc, epoch));
         if granted {
-            state.controller.last_grant_ms = now_ms;
+            state.controller.last_grant_ms = state.controller.last_grant_ms.max(now_ms);
         }
-        granted
+        granted.then_some(lease_ms)
     }
 
     pub(crate) fn waiting(&self) -> String {
@@ -165,18 +167,18 @@ mod tests {
     fn grant_respects_write_in_flight() {
         let (cell, unit) = (UnitCell::new(ControllerState::new(0)), serving());
         let home = unit.status.home.clone();
-        assert!(!cell.grant(&home, EPOCH, 10), "nothing is known to be committed");
+        assert!(cell.grant(&home, EPOCH, 10).is_none(), "nothing is known to be committed");
         cell.finish_read(&unit, cell.start_read().unwrap());
-        assert!(cell.grant(&home, EPOCH, 20));
-        assert!(!cell.grant(&fixture::dc("elsewhere"), EPOCH, 30));
+        assert!(cell.grant(&home, EPOCH, 20).is_some());
+        assert!(cell.grant(&fixture::dc("elsewhere"), EPOCH, 30).is_none());
 
         change(&cell, &unit, Phase::Holding { to: fixture::dc("elsewhere") });
-        assert!(cell.grant(&home, EPOCH, 40), "it keeps its lease whether that is written or not");
+        assert!(cell.grant(&home, EPOCH, 40).is_some(), "it keeps its lease whether that is written or not");
         cell.finish_write(Some(unit.clone()));
         change(&cell, &unit, Phase::Electing);
-        assert!(!cell.grant(&home, EPOCH, 50), "it may be written already");
+        assert!(cell.grant(&home, EPOCH, 50).is_none(), "it may be written already");
         cell.finish_write(None);
-        assert!(!cell.grant(&home, EPOCH, 60), "the outcome is unknown");
+        assert!(cell.grant(&home, EPOCH, 60).is_none(), "the outcome is unknown");
         cell.decide(|controller| {
             assert_eq!(controller.last_grant_ms, 40, "decisions count from the last one granted");
             Decision::Keep { reason: String::new() }
@@ -193,7 +195,7 @@ mod tests {
         assert_eq!(cell.start_read(), None);
         cell.finish_read(&read, token);
         cell.follow(&read);
-        assert!(!cell.grant(&read.status.home, EPOCH, 10));
+        assert!(cell.grant(&read.status.home, EPOCH, 10).is_none());
         assert!(cell.is_newer_than(read.metadata.revision) && !cell.is_newer_than(unit.metadata.revision));
         unit.metadata.revision = Revision(unit.metadata.revision.0 + 1);
         cell.follow(&unit);
@@ -211,9 +213,12 @@ mod tests {
         for token in [before, during] {
             cell.finish_read(&unit, token);
             cell.follow(&unit);
-            assert!(!cell.grant(&home, EPOCH, 10), "the read may predate the election");
+            assert!(cell.grant(&home, EPOCH, 10).is_none(), "the read may predate the election");
         }
         cell.finish_read(&unit, cell.start_read().unwrap());
-        assert!(cell.grant(&home, EPOCH, 20), "it was read after the write, which has not taken effect");
+        assert!(
+            cell.grant(&home, EPOCH, 20).is_some(),
+            "it was read after the write, which has not taken effect"
+        );
     }
 }

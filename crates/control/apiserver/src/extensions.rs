@@ -44,7 +44,6 @@ impl Default for Extensions {
         extensions.state(handlers::RoutingEvents::default());
         extensions.state(agent_feed::AgentFeed::default());
         extensions.task("agent feed", agent_feed::run);
-        extensions.task("leader election", tasks::run_election);
         extensions.task("policy reload", tasks::reload_policies);
         extensions.task("audit summary", tasks::flush_audit_summaries);
         extensions.task("status", status::publish);

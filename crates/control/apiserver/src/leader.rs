@@ -185,6 +185,12 @@ impl Leader {
         }
     }
 
+    /// Ends this server's term. Another server takes over after the election timeout.
+    pub(crate) fn resign(&self) {
+        self.state().leadership.lost();
+        tracing::warn!(server = self.name, "resigned as leader because the controllers are stalled");
+    }
+
     /// Sends one heartbeat. Returns `false` if another server was elected.
     async fn heartbeat(&self, term: Revision) -> bool {
         let sent_ms = self.now_ms();

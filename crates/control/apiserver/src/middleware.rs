@@ -22,6 +22,7 @@ const REPORT_TIME_MAX: Duration = Duration::from_secs(70);
 const UPLOAD_TIME_MAX: Duration = Duration::from_secs(6 * 3600);
 /// Maximum length of a framework error message in a problem detail.
 const DETAIL_BYTES_MAX: usize = 1024;
+const AGENT_REPORT_ROUTE: &str = "/v1/agents/{host}/report";
 
 /// Records metrics and the access log. Successful reports and health checks are frequent, so they log at
 /// debug level.
@@ -63,9 +64,14 @@ fn method_label(method: &Method) -> &'static str {
 
 /// Runs the handler to completion even if the client disconnects, so that a write never releases its lock
 /// early. Responds with an error on timeout or panic.
-pub(crate) async fn run_to_completion(request: Request, next: Next) -> Response {
+///
+/// Connections are served on the lease thread. Only the reports of agents, which renew leases, are also handled there.
+pub(crate) async fn run_to_completion(State(app): State<App>, request: Request, next: Next) -> Response {
     let time_max = time_max(&request);
-    let handler = tokio::spawn(next.run(request));
+    let renews_leases =
+        request.extensions().get::<MatchedPath>().is_some_and(|route| route.as_str() == AGENT_REPORT_ROUTE);
+    let handler = next.run(request);
+    let handler = if renews_leases { tokio::spawn(handler) } else { app.workers.spawn(handler) };
     match tokio::time::timeout(time_max, handler).await {
         Ok(Ok(response)) => response,
         Ok(Err(error)) => {

@@ -8,10 +8,11 @@ use axum::Router;
 use axum::middleware::{from_fn, from_fn_with_state};
 use dujiang_pki::{Acceptor, AllowedPeers, CertificateReloader, Role, TlsListener};
 use dujiang_service::http::{self, Limits, Listener};
+use dujiang_service::lease_thread;
 use dujiang_store::Store;
-use dujiang_unit::Timing;
 use futures_util::FutureExt as _;
 use tokio::net::TcpListener;
+use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 
 use crate::admission::Chain;
@@ -39,16 +40,20 @@ pub struct Options {
     pub certificate: Option<PathBuf>,
     /// Store URL: `redb:PATH` or `etcd:URL,URL`.
     pub store: String,
-    /// Lease durations and failover timeouts.
-    pub timing: Timing,
 }
 
 /// Runs a server until SIGTERM or SIGINT.
 pub async fn serve(options: Options, extensions: Extensions) -> Result<(), Error> {
-    let Options { trust, name, listen, console, certificate, store, timing } = options;
+    let Options { trust, name, listen, console, certificate, store: url } = options;
     let signal = dujiang_service::shutdown_signal().map_err(Error::Signal)?;
-    let store = dujiang_store::open(&store, &trust.store_identity()?).await?;
-    let mut server = Server::start(store, name, listen, timing, trust, extensions).await?;
+    let identity = trust.store_identity()?;
+    let store = dujiang_store::open(&url, &identity).await?;
+    let election_store = if store.is_shared() {
+        on_lease_thread(async move { Ok(dujiang_store::open(&url, &identity).await?) }).await?
+    } else {
+        Arc::clone(&store)
+    };
+    let mut server = Server::start(store, election_store, name, listen, trust, extensions).await?;
     // Primaries depend on this server's leases, so a console failure is not fatal.
     if let Some(address) = console
         && let Err(error) = server.open_console(address, certificate).await
@@ -76,37 +81,48 @@ pub struct Server {
 
 impl Server {
     /// Starts a server. Several can share an etcd store, and elect a leader.
+    ///
+    /// `election_store` is the same store, preferably over another connection, so that heartbeats wait for no other request.
     pub async fn start(
         store: Arc<dyn Store>,
+        election_store: Arc<dyn Store>,
         name: String,
         listen: SocketAddr,
-        timing: Timing,
         trust: Trust,
         extensions: Extensions,
     ) -> Result<Self, Error> {
         let Extensions { kinds, routes, admission, workflows, tasks, mut state } = extensions;
         let acceptor =
             Acceptor::new(&trust.identity, AllowedPeers::any().or(AllowedPeers::roles(&[Role::Joiner])))?;
-        let (listener, address) = bind(listen).await?;
+        let (listener, address) = on_lease_thread(bind(listen)).await?;
         let (router, openapi) = routes.router.split_for_parts();
         state.insert(OpenApiDocument::new(&openapi, &kinds));
         state.insert(routes.endpoints);
         state.insert(Chain::new(admission));
         state.insert(workflows);
-        let app = ServerState::load(store, name, address, timing, trust, kinds, state).await?;
+        let app = ServerState::load(store, election_store, name, address, trust, kinds, state).await?;
         // A request passes through the layers from last to first.
         let router = router
             .method_not_allowed_fallback(middleware::method_not_allowed)
             .fallback(middleware::not_found)
             .layer(from_fn_with_state(app.clone(), filters::filter))
-            .layer(from_fn(middleware::run_to_completion))
+            .layer(from_fn_with_state(app.clone(), middleware::run_to_completion))
             .layer(from_fn(middleware::as_problem))
             .layer(from_fn_with_state(app.clone(), middleware::access_log))
             .with_state(app.clone());
         let mut server =
             Self { app, router: router.clone(), listeners: JoinSet::new(), tasks: JoinSet::new() };
-        server.listen(TlsListener::mutual(listener, acceptor).close_on_expiry(), router, API_LIMITS);
+        server.listen(
+            lease_thread::handle(),
+            TlsListener::mutual(listener, acceptor).close_on_expiry(),
+            router,
+            API_LIMITS,
+        );
         server.tasks.spawn(tasks::sync_cache(server.app.clone()).map(Error::Store));
+        let election = tasks::run_election(server.app.clone());
+        server
+            .tasks
+            .spawn_on(election.map(|()| Error::Ended { task: "leader election" }), lease_thread::handle());
         for (task, run) in tasks {
             server.tasks.spawn(run(server.app.clone()).map(move |()| Error::Ended { task }));
         }
@@ -126,10 +142,11 @@ impl Server {
         let (listener, address) = bind(listen).await?;
         let api = self.router.clone();
         match certificate {
-            None => self.listen(listener, console::router(api), Limits::DEFAULT),
+            None => self.listen(&Handle::current(), listener, console::router(api), Limits::DEFAULT),
             Some(file) => {
                 let reloader = CertificateReloader::open(&[file])?;
                 self.listen(
+                    &Handle::current(),
                     TlsListener::public(listener, reloader.acceptor()),
                     console::router_over_tls(api),
                     Limits::DEFAULT,
@@ -141,12 +158,20 @@ impl Server {
         Ok(address)
     }
 
-    fn listen(&mut self, listener: impl Listener + 'static, router: Router, limits: Limits) {
+    fn listen(
+        &mut self,
+        runtime: &Handle,
+        listener: impl Listener + 'static,
+        router: Router,
+        limits: Limits,
+    ) {
         let server =
             http::Server::new(router, limits).with_connection_gauge(self.app.metrics.connections.clone());
         let mut closing = self.app.closing.subscribe();
-        self.listeners
-            .spawn(server.serve(listener, async move { drop(closing.wait_for(|closing| *closing).await) }));
+        self.listeners.spawn_on(
+            server.serve(listener, async move { drop(closing.wait_for(|closing| *closing).await) }),
+            runtime,
+        );
     }
 
     /// Address of the mTLS listener.
@@ -165,6 +190,13 @@ impl Server {
         self.app.closing.send_replace(true);
         while self.listeners.join_next().await.is_some() {}
     }
+}
+
+/// Opens a socket on the lease thread, which then polls it.
+async fn on_lease_thread<T: Send + 'static>(
+    open: impl Future<Output = Result<T, Error>> + Send + 'static,
+) -> Result<T, Error> {
+    lease_thread::handle().spawn(open).await.map_err(|_| Error::Ended { task: "lease thread" })?
 }
 
 async fn bind(address: SocketAddr) -> Result<(TcpListener, SocketAddr), Error> {

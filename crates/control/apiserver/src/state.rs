@@ -21,6 +21,7 @@ use dujiang_store::fenced::Fenced;
 use dujiang_store::{Entry, Layered, Resources, Store, Txn, TxnOutcome, resources};
 use dujiang_unit::Timing;
 use dujiang_unit::controller::ControllerState;
+use tokio::runtime::Handle;
 use tokio::sync::{Notify, Semaphore, watch};
 
 use crate::audit::{AuditLog, Audited};
@@ -87,8 +88,6 @@ pub struct ServerState {
     pub resources: Resources,
     /// The registered kinds.
     pub kinds: Registry,
-    /// Lease durations and failover timeouts.
-    pub timing: Timing,
     /// Credentials and access configuration.
     pub trust: Trust,
     /// Wakes the unit controller.
@@ -102,6 +101,8 @@ pub struct ServerState {
     /// Authorization policies and access settings.
     pub policies: PolicyLoader,
     pub(crate) address: SocketAddr,
+    /// The runtime of everything that must stay off the lease thread.
+    pub(crate) workers: Handle,
     pub(crate) cache: watch::Sender<Arc<ResourceCache>>,
     pub(crate) table: watch::Sender<Arc<RoutingTable>>,
     pub(crate) streams: Arc<Semaphore>,
@@ -131,16 +132,16 @@ impl ServerState {
     /// Fills the cache before anything is served.
     pub(crate) async fn load(
         store: Arc<dyn Store>,
+        election_store: Arc<dyn Store>,
         name: String,
         address: SocketAddr,
-        timing: Timing,
         trust: Trust,
         kinds: Registry,
         extensions: Extensions,
     ) -> Result<App, Error> {
         let cache = ResourceCache::of(&store.list("").await?);
         let started = Instant::now();
-        let leader = Leader::new(Arc::clone(&store), name, started);
+        let leader = Leader::new(election_store, name, started);
         let audit_log = Arc::new(AuditLog::new(Arc::clone(&store)));
         let election = Arc::clone(&leader);
         let fenced = Arc::new(Fenced::new(store, move || election.fencing_token()));
@@ -182,7 +183,7 @@ impl ServerState {
             units: Mutex::default(),
             preflight: Mutex::default(),
             kinds,
-            timing,
+            workers: Handle::current(),
             trust,
             leader,
             address,
@@ -288,6 +289,11 @@ impl ServerState {
         self.cache.borrow().clone()
     }
 
+    /// The timeouts of the platform's timing profile. A unit's own are those of the profile in its status.
+    pub fn timing(&self) -> Timing {
+        Timing::of(self.cache.borrow().timing())
+    }
+
     /// All hosts, starting with the reporting ones in this server's data center.
     pub fn hosts_nearest_first(&self) -> Vec<Host> {
         let mut all = Vec::from_iter(self.cache().hosts.clone());
@@ -299,7 +305,7 @@ impl ServerState {
 
     /// Whether the latest report of a host's agent is fresh.
     pub fn is_reporting(&self, host: &HostId) -> bool {
-        self.observed().agents.get(host).is_some_and(|seen| self.age_ms(seen.at) <= self.timing.fresh_ms)
+        self.observed().agents.get(host).is_some_and(|seen| self.age_ms(seen.at) <= self.timing().fresh_ms)
     }
 
     /// The latest reports.

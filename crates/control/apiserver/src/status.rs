@@ -15,7 +15,7 @@ use jiff::Timestamp;
 
 use crate::cache::ResourceCache;
 use crate::state::App;
-use crate::unit_state::{GATEWAY_FRESH_MS, ObservedState};
+use crate::unit_state::ObservedState;
 
 /// Interval between status events.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
@@ -69,7 +69,7 @@ fn unit_view(app: &App, id: &UnitId, unit: &Unit) -> UnitView {
     let replicas = unit.spec.replicas.iter().map(|dc| {
         let seen = observed.report(dc);
         let age_ms = seen.map(|seen| seen.age_ms);
-        let reporting = age_ms.is_some_and(|age| age <= app.timing.fresh_ms);
+        let reporting = observed.fresh_report(dc).is_some();
         (
             dc.clone(),
             ReplicaView { reporting, age_ms, report: seen.map(|s| s.report.clone()), lag_bytes: lag(dc) },
@@ -89,7 +89,7 @@ fn hosts(app: &App, cache: &ResourceCache) -> BTreeMap<HostId, HostView> {
     let observed = app.observed();
     let view = |(name, host): (&HostId, &Host)| {
         let age_ms = observed.agents.get(name).map(|seen| app.age_ms(seen.at));
-        let reporting = age_ms.is_some_and(|age| age <= app.timing.fresh_ms);
+        let reporting = age_ms.is_some_and(|age| age <= app.timing().fresh_ms);
         (name.clone(), HostView { dc: host.spec.dc.clone(), phase: host.status.phase, reporting, age_ms })
     };
     cache.hosts.iter().map(view).collect()
@@ -113,7 +113,7 @@ fn current<'a, T>(
 }
 
 fn agents(app: &App, cache: &ResourceCache) -> BTreeMap<DcId, AgentView> {
-    let (observed, fresh_ms) = (app.observed(), app.timing.fresh_ms);
+    let (observed, fresh_ms) = (app.observed(), app.timing().fresh_ms);
     let view = |dc: &DcId| {
         let agents = current(cache, dc, &observed.agents, |seen| app.age_ms(seen.at), fresh_ms);
         let has_several = cache.hosts.values().filter(|host| host.spec.dc == *dc).nth(1).is_some();
@@ -139,15 +139,16 @@ fn agents(app: &App, cache: &ResourceCache) -> BTreeMap<DcId, AgentView> {
 }
 
 fn gateways(app: &App, cache: &ResourceCache) -> BTreeMap<DcId, GatewayView> {
+    let fresh_ms = app.timing().gateway_alive_ms();
     let observed = app.observed();
     let view = |dc: &DcId| {
-        let gateways = current(cache, dc, &observed.gateways, |seen| app.age_ms(seen.at), GATEWAY_FRESH_MS);
+        let gateways = current(cache, dc, &observed.gateways, |seen| app.age_ms(seen.at), fresh_ms);
         let age_ms = gateways.first().map(|(age_ms, ..)| *age_ms);
         let report = gateways.iter().map(|(.., seen)| seen.report.clone()).reduce(|mut sum, other| {
             sum.merge(&other);
             sum
         });
-        GatewayView { reporting: age_ms.is_some_and(|age| age <= GATEWAY_FRESH_MS), age_ms, report }
+        GatewayView { reporting: age_ms.is_some_and(|age| age <= fresh_ms), age_ms, report }
     };
     cache.datacenters.keys().map(|dc| (dc.clone(), view(dc))).collect()
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::FutureExt as _;
 use jiff::Timestamp;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::cache::ResourceCache;
 use crate::error::chain;
@@ -15,6 +15,9 @@ use crate::state::App;
 const RELIST_DELAY: Duration = Duration::from_millis(200);
 /// The process exits after a store outage this long, because redb must be reopened after a failed write. It exceeds an etcd election.
 const STORE_OUTAGE_MAX: Duration = Duration::from_secs(10);
+/// A leader resigns if its controllers cannot run for this long. Its heartbeats would otherwise prevent every failover.
+const WORKER_STALL_MAX: Duration = Duration::from_secs(10);
+const WORKER_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const POLICY_RELOAD_INTERVAL: Duration = Duration::from_secs(2);
 const AUDIT_SUMMARY_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -51,19 +54,35 @@ async fn watch_store(app: &App) -> dujiang_store::Result<Infallible> {
     }
 }
 
-/// Campaigns whenever the leader times out.
+/// Campaigns whenever the leader times out. Runs on the lease thread.
 pub(crate) async fn run_election(app: App) {
     if !app.store().is_shared() {
         return std::future::pending().await;
     }
     loop {
         let record = app.leader.vacancy().await;
+        if !workers_respond(&app).await {
+            continue;
+        }
         // Before the campaign, so that the first decision already accounts for outstanding leases.
         app.reset_units();
         if app.leader.campaign(record).await {
             app.wake.notify_one();
-            app.leader.send_heartbeats().await;
+            tokio::select! {
+                () = app.leader.send_heartbeats() => {}
+                () = workers_stalled(&app) => app.leader.resign(),
+            }
         }
+    }
+}
+
+async fn workers_respond(app: &App) -> bool {
+    matches!(timeout(WORKER_STALL_MAX, app.workers.spawn(async {})).await, Ok(Ok(())))
+}
+
+async fn workers_stalled(app: &App) {
+    while workers_respond(app).await {
+        sleep(WORKER_CHECK_INTERVAL).await;
     }
 }
 

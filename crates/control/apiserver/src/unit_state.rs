@@ -15,9 +15,6 @@ use crate::cache::ResourceCache;
 use crate::observed::Observed;
 use crate::state::App;
 
-/// A gateway's report is stale after three reporting intervals.
-pub(crate) const GATEWAY_FRESH_MS: u64 = 3_000;
-
 /// A snapshot of the reports about one unit.
 pub struct ObservedState {
     reports: BTreeMap<DcId, Observation<ReplicaReport>>,
@@ -37,8 +34,8 @@ impl ObservedState {
             gateways: BTreeMap::new(),
             now_ms: app.now_ms(),
             wall: Timestamp::now(),
-            timing: app.timing,
-            context: SafetyContext::default(),
+            timing: Timing::of(unit.status.timing),
+            context: SafetyContext { timing: cache.timing(), ..SafetyContext::default() },
         };
         let Ok(id) = UnitId::new(unit.name()) else { return state };
         for (dc, placement) in &unit.status.placement {
@@ -47,7 +44,7 @@ impl ObservedState {
             let report = seen.report.units.get(&id).cloned();
             state.reports.extend(report.map(|report| (dc.clone(), Observation { report, age_ms })));
             // The home's last report, even if stale, gives the load that a failover target must absorb.
-            if age_ms <= app.timing.fresh_ms || *dc == unit.status.home {
+            if age_ms <= state.timing.fresh_ms || *dc == unit.status.home {
                 state.context.hosts.extend(seen.report.host.map(|stats| (dc.clone(), stats)));
                 state
                     .context
@@ -105,7 +102,7 @@ fn gateways(
     for name in hosts {
         let (Some(host), Some(seen)) = (cache.hosts.get(name), observed.gateways.get(name)) else { continue };
         let age_ms = app.age_ms(seen.at);
-        if age_ms > app.timing.gateway_alive_ms() {
+        if age_ms > Timing::of(unit.status.timing).gateway_alive_ms() {
             continue;
         }
         let in_flight = seen.report.in_flight.get(id).map(|count| (id.clone(), *count)).into_iter().collect();
@@ -122,14 +119,15 @@ fn gateways(
 
 /// The data centers that could serve the unit: those in which its host reports, or, without a replica, any host.
 fn serving(app: &App, cache: &ResourceCache, observed: &Observed, unit: &Unit) -> Serving {
-    let is_fresh = |at| app.age_ms(at) <= app.timing.fresh_ms;
+    let timing = Timing::of(unit.status.timing);
+    let is_fresh = |at| app.age_ms(at) <= timing.fresh_ms;
     let is_available = |dc: &&DcId| {
         let Some(host) = unit.status.host_in(dc) else {
             return observed.data_centers.get(*dc).copied().is_some_and(is_fresh);
         };
         // A gateway that never reported is ignored; one that stopped reporting counts as down.
         observed.agents.get(host).is_some_and(|seen| is_fresh(seen.at))
-            && observed.gateways.get(host).is_none_or(|seen| app.age_ms(seen.at) <= GATEWAY_FRESH_MS)
+            && observed.gateways.get(host).is_none_or(|seen| app.age_ms(seen.at) <= timing.gateway_alive_ms())
     };
     Serving {
         available: cache.datacenters.keys().filter(is_available).cloned().collect(),

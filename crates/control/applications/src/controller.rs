@@ -79,9 +79,9 @@ async fn create_unit(app: &App, application: &Application) -> ApiResult<()> {
 /// The reporting hosts by data center, each with the application's instances.
 fn observe(app: &App, application: &Application) -> BTreeMap<DcId, Vec<HostState>> {
     let (table, observed, mut hosts) = (app.routing_version(), app.observed(), BTreeMap::<_, Vec<_>>::new());
-    for (name, agent) in observed.agents.iter().filter(|(_, it)| app.age_ms(it.at) <= app.timing.fresh_ms) {
+    for (name, agent) in observed.agents.iter().filter(|(_, it)| app.age_ms(it.at) <= app.timing().fresh_ms) {
         let gateway =
-            observed.gateways.get(name).filter(|it| app.age_ms(it.at) <= app.timing.gateway_alive_ms());
+            observed.gateways.get(name).filter(|it| app.age_ms(it.at) <= app.timing().gateway_alive_ms());
         let instances = agent.report.instances.iter().filter_map(|(instance, report)| {
             let number = instance.strip_prefix(application.name())?.strip_prefix('-')?.parse().ok()?;
             Some((number, report.clone()))

@@ -33,6 +33,7 @@ impl AdmissionStep for InitialPlacement {
         };
         let mut unit: Unit = new.typed().map_err(ApiError::internal)?;
         place(app, &mut stored_scheduler(app).await?, &mut unit);
+        unit.status.timing = app.cache().timing();
         new.status = json!(unit.status);
         Ok(())
     }

@@ -22,6 +22,8 @@ pub struct ReplicaHealth {
     pub replay: Option<Replay>,
     /// Whether the agent is shutting down, or has just started the replica and it has not replicated yet.
     pub restarting: bool,
+    /// Whether the replica is stopped and its lease as a primary has expired, as after a stall of its host.
+    pub lease_expired: bool,
     /// Rebuilds completed in the last hour.
     pub recent_rebuilds: usize,
     /// The files set aside by the last rebuild.

@@ -60,6 +60,36 @@ pub struct DataCenterSpec {
     /// The cluster that runs the applications that have an image.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub kubernetes: Option<KubernetesSpec>,
+    /// How long its hosts may stall. The platform uses the most patient profile of any data center.
+    #[serde(default)]
+    pub timing: TimingProfile,
+}
+
+/// The trade-off between failover time and tolerance of stalls, ordered by lease duration.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum TimingProfile {
+    /// For dedicated hosts: a lease of 2.5 s, which outlasts a stall of 1.5 s.
+    #[default]
+    Fast,
+    /// For shared or virtual machines: a lease of 10 s, which outlasts a stall of 8 s.
+    Patient,
+}
+
+impl TimingProfile {
+    /// The profile with the longest lease.
+    pub const MAX: Self = Self::Patient;
+
+    /// The profile of a platform with these data centers.
+    pub fn of<'a>(data_centers: impl IntoIterator<Item = &'a DataCenter>) -> Self {
+        data_centers.into_iter().map(|dc| dc.spec.timing).max().unwrap_or_default()
+    }
+}
+
+impl std::fmt::Display for TimingProfile {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        self.serialize(f)
+    }
 }
 
 /// A data center's Kubernetes cluster. Its Pods and the data center's hosts must reach each other.

@@ -12,6 +12,7 @@ use utoipa::ToSchema;
 
 use crate::health::RebuildRequest;
 use crate::ownership::{Handover, Ownership, ReplicationLink};
+use crate::platform::TimingProfile;
 use crate::{AppId, Condition, DcId, Epoch, HostId, OperationId, RegionId, Resource, Slot, SlotRange};
 
 /// A unit resource.
@@ -276,6 +277,10 @@ pub struct UnitStatus {
     pub home: DcId,
     /// Lifecycle phase.
     pub phase: Phase,
+    /// The timing profile in effect. It follows the platform's: at once to a longer lease, and at the next promotion to a
+    /// shorter one.
+    #[serde(default)]
+    pub timing: TimingProfile,
     /// Claims about acknowledged commits, oldest first. The primary enforces the last one.
     pub claims: Vec<Claim>,
     /// The location of each replica, by data center. A replica without one is waiting for a host.
@@ -355,6 +360,12 @@ impl UnitStatus {
     /// The placement of the replica on a host, if there is one.
     pub fn placement_on(&self, host: &HostId) -> Option<&Placement> {
         self.placement.values().find(|placement| placement.host == *host)
+    }
+
+    /// Whether the replica in a data center is in the same region as the home.
+    pub fn is_in_home_region(&self, dc: &DcId) -> bool {
+        let region = |dc| self.placement.get(dc).map(|placement| &placement.region);
+        region(dc).is_some() && region(dc) == region(&self.home)
     }
 
     /// Whether a claim depends on the replica in a data center.

@@ -11,7 +11,7 @@ use dujiang_api::unit::{Phase, SyncSet, Unit};
 use dujiang_api::{DcId, Epoch, Lsn, Position, Revision};
 use jiff::Timestamp;
 
-use crate::lease::{HeldLease, Promises};
+use crate::lease::{HeldLease, PROMISE_MS, Promises};
 use crate::rebuild;
 
 /// The agent's observation of its replica.
@@ -414,7 +414,8 @@ pub fn required_promisers(view: &AgentView) -> Option<BTreeSet<DcId>> {
     let serves = matches!(unit.status.phase, Phase::Serving | Phase::Holding { .. });
     let healthy = matches!(view.local.process, Process::Primary { epoch, healthy: true, .. } if epoch == unit.status.epoch);
     let others = unit.spec.replicas.iter().filter(|dc| *dc != view.dc).cloned();
-    (serves && healthy).then(|| others.collect())
+    let would_extend = view.lease.is_none_or(|lease| lease.until_ms <= view.now_ms + PROMISE_MS);
+    (serves && healthy && would_extend).then(|| others.collect())
 }
 
 /// Builds the replica's report for the control plane.
@@ -428,11 +429,13 @@ pub fn report(view: &AgentView, reason: &str) -> ReplicaReport {
     let (state, position, replayed) = state_of(local);
     let damaged = view.current().filter(|_| local.health.damage.is_some());
     let remedy = damaged.and_then(|unit| rebuild::automatic_blocker(unit, view.dc, &local.health));
+    let lease_expired = matches!(state, ReplicaState::Stopped { .. })
+        && view.lease.is_some_and(|lease| lease.until_ms <= view.now_ms);
     ReplicaReport {
         revision: acted_on.map_or(Revision(0), |unit| unit.metadata.revision),
         epoch_seen: local.epoch_seen,
         data,
-        health: ReplicaHealth { remedy, ..local.health.clone() },
+        health: ReplicaHealth { remedy, lease_expired, ..local.health.clone() },
         state,
         position,
         replayed,

@@ -82,13 +82,16 @@ pub fn complete(claims: &[Claim], detached: &BTreeMap<DcId, Detached>) -> Result
     Ok(detached.iter().filter(|(_, d)| holds_all(d)).map(|(dc, _)| dc.clone()).collect())
 }
 
-/// Chooses among complete, reachable replicas: the current home, else the highest WAL position, else the
-/// first by name.
+/// Chooses among complete, reachable replicas: the current home, else the highest WAL position, else one in the
+/// home's region, else the first by name.
+///
+/// The position outranks the region, because a standby that is ahead of the winner cannot follow it without a new copy.
 pub fn winner(
     claims: &[Claim],
     detached: &BTreeMap<DcId, Detached>,
     reachable: &BTreeSet<DcId>,
     home: &DcId,
+    is_in_home_region: impl Fn(&DcId) -> bool,
 ) -> Result<Option<DcId>, Unproven> {
     let complete = complete(claims, detached)?;
     let candidates: Vec<&DcId> = complete.iter().filter(|dc| reachable.contains(*dc)).collect();
@@ -96,7 +99,7 @@ pub fn winner(
         return Ok(Some(home.clone()));
     }
     // max_by_key takes the last of equals; reversed, the first by name.
-    Ok(candidates.into_iter().rev().max_by_key(|dc| detached[*dc].position).cloned())
+    Ok(candidates.into_iter().rev().max_by_key(|dc| (detached[*dc].position, is_in_home_region(dc))).cloned())
 }
 
 #[cfg(test)]
@@ -167,7 +170,7 @@ mod tests {
         let claims = [claim(1, "a", &["b", "c"], 1)];
         let reports = replicas(&[("a", at(1, 90, Some(1))), ("b", at(1, 90, None)), ("c", at(1, 90, None))]);
         let reachable = |names: &[&str]| names.iter().map(|n| dc(n)).collect::<BTreeSet<_>>();
-        let win = |names: &[&str]| winner(&claims, &reports, &reachable(names), &dc("a")).unwrap();
+        let win = |names: &[&str]| winner(&claims, &reports, &reachable(names), &dc("a"), |_| false).unwrap();
         assert_eq!(win(&["a", "b", "c"]), Some(dc("a")));
         assert_eq!(win(&["b", "c"]), Some(dc("b")));
         assert_eq!(win(&[]), None);

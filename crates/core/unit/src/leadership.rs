@@ -20,15 +20,14 @@
 
 use dujiang_api::{DcId, Revision};
 
+use crate::timing::DRIFT;
+
 /// Interval between leader heartbeats.
 pub const HEARTBEAT_MS: u64 = 250;
 /// How long leadership lasts after a heartbeat; tolerates three lost heartbeats.
 pub const VALID_MS: u64 = 1_000;
 /// Heartbeat age at which another server takes over. The margin over [`VALID_MS`] covers clock drift.
 pub const ELECTION_TIMEOUT_MS: u64 = 1_500;
-
-/// Clocks drift apart by less than one part in this many.
-const DRIFT: u64 = 50;
 
 /// The election keys at one store revision. A missing key has revision 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -9,6 +9,11 @@ use dujiang_api::{DcId, Epoch};
 
 use crate::Timing;
 
+/// Duration of a promise in every timing profile. Agents exchange promises without the control plane, when they may
+/// disagree about the profile, and a restarted agent must assume the longest one.
+pub const PROMISE_MS: u64 = Timing::FAST.lease_ms;
+const PROMISE_MARGIN_MS: u64 = Timing::FAST.margin_ms;
+
 /// True if `dc` may be granted a lease for `epoch`. `unit` must be the committed record, and the caller must
 /// record the grant before responding.
 pub fn may_grant(unit: &Unit, dc: &DcId, epoch: Epoch) -> bool {
@@ -55,8 +60,8 @@ pub struct Promises {
 
 impl Promises {
     /// The state of a restarted agent, which must assume that it has just given the longest possible promise.
-    pub fn after_start(now_ms: u64, timing: &Timing) -> Self {
-        Self { until_ms: now_ms + timing.lease_ms + timing.margin_ms }
+    pub fn after_start(now_ms: u64) -> Self {
+        Self { until_ms: now_ms + PROMISE_MS + PROMISE_MARGIN_MS }
     }
 
     /// For how much longer the replica must not be promoted.
@@ -66,13 +71,7 @@ impl Promises {
 
     /// Handles a promise request. Only the home of the current epoch gets one, and not during a cutover. It
     /// is honoured for an extra margin, which covers clock drift and the requester's guard.
-    pub fn request(
-        &mut self,
-        unit: Option<&Unit>,
-        request: &PromiseRequest,
-        timing: &Timing,
-        now_ms: u64,
-    ) -> PromiseReply {
+    pub fn request(&mut self, unit: Option<&Unit>, request: &PromiseRequest, now_ms: u64) -> PromiseReply {
         let reject = |reason: &str| PromiseReply { granted: false, reason: reason.to_owned() };
         let Some(unit) = unit else { return reject("unknown unit") };
         if unit.status.epoch != request.epoch || unit.status.home != request.dc {
@@ -81,10 +80,10 @@ impl Promises {
         if !matches!(unit.status.phase, Phase::Serving | Phase::Holding { .. }) {
             return reject("the unit's home is changing");
         }
-        if request.ttl_ms > timing.lease_ms {
-            return reject("the TTL exceeds the lease duration");
+        if request.ttl_ms > PROMISE_MS {
+            return reject("the TTL exceeds the duration of a promise");
         }
-        self.until_ms = self.until_ms.max(now_ms + request.ttl_ms + timing.margin_ms);
+        self.until_ms = self.until_ms.max(now_ms + request.ttl_ms + PROMISE_MARGIN_MS);
         PromiseReply { granted: true, reason: String::new() }
     }
 }

@@ -12,7 +12,7 @@ use dujiang_api::unit::{FailoverPolicy, LastFailover};
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
-use crate::view::View;
+use crate::view::{ControllerState, View};
 pub use crate::view::{SafetyContext, Serving};
 
 /// Maximum number of concurrent moves. Each one pauses a unit's requests and loads its target.
@@ -244,19 +244,22 @@ pub(crate) fn may_take_over(view: &View, to: &DcId) -> Result<Vec<Verdict>, Reje
 
 /// Flap protection for an unreachable home. `Ok` explains why the failover may proceed.
 ///
-/// It blocks only if the unit already failed over within the window and the home may still be alive: its
-/// agent is unreachable but its gateway reports. If the primary is known to be down or the whole data center
-/// is unreachable, blocking would only prolong the outage, so the failover proceeds and is counted in
-/// [`LastFailover`].
-pub(crate) fn flapping(view: &View) -> Result<String, Rejection> {
+/// It delays the failover if the unit already failed over within the window and the home may only be stalled: its agent
+/// is unreachable but its gateway reports. The primary has stopped by then, so the delay ends after `home_grace_ms`
+/// without an operator. The failover is counted in [`LastFailover`].
+pub(crate) fn flapping(view: &View, memory: &ControllerState) -> Result<String, Rejection> {
     let home = &view.unit.status.home;
     let Some(previous) = recent_failover(view) else { return Ok(no_recent_failover()) };
     if view.gateways.get(home).is_none_or(|gateway| gateway.age_ms > GATEWAY_FRESH_MS) {
         return Ok(format!("{previous}, but the gateway of {home} is also unreachable"));
     }
+
+    let grace_ms = view.timing.home_grace_ms;
+    if view.stopped(memory, grace_ms).is_some() {
+        return Ok(format!("{previous}, but {home} did not return within {grace_ms} ms"));
+    }
     let reason = format!(
-        "{previous}, and the gateway of {home} is still reporting; run `dujiang unit allow-failover {}` to allow another failover",
-        view.unit.metadata.name
+        "{previous}, and the gateway of {home} is still reporting; waiting up to {grace_ms} ms for its agent"
     );
     Err(reject(Rule::Flapping, reason))
 }

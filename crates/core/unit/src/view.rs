@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use dujiang_api::operation::Operation;
+use dujiang_api::platform::TimingProfile;
 use dujiang_api::report::{DataState, GatewayReport, ReplicaReport, ReplicaState, StandbyReport};
 use dujiang_api::rpo::{HostStats, ReplicaStats};
 use dujiang_api::unit::{Phase, Unit};
@@ -46,6 +47,8 @@ pub struct ControllerState {
     phase_of: Option<(Phase, Epoch)>,
     not_streaming_since_ms: BTreeMap<DcId, u64>,
     pub(crate) home_stopped_cleanly: bool,
+    /// The home's primary had no fault, but was stopped because its lease expired.
+    pub(crate) home_stalled: bool,
     /// Consecutive promotions that did not produce a stable primary.
     pub(crate) failed_promotions: u32,
     /// When this controller last saw a promotion in progress.
@@ -63,6 +66,7 @@ impl ControllerState {
             phase_of: None,
             not_streaming_since_ms: BTreeMap::new(),
             home_stopped_cleanly: false,
+            home_stalled: false,
             failed_promotions: 0,
             promoting_ms: None,
         }
@@ -85,6 +89,7 @@ impl ControllerState {
         if now_ms.saturating_sub(self.observed_ms) > view.timing.fresh_ms {
             // The controller itself was paused, so missing reports prove nothing. Behave as after a restart.
             self.last_grant_ms = now_ms;
+            self.phase_since_ms = now_ms;
             self.not_streaming_since_ms.clear();
         }
         self.observed_ms = now_ms;
@@ -104,6 +109,9 @@ impl ControllerState {
             && let ReplicaState::Stopped { sealed } = &report.state
         {
             self.home_stopped_cleanly = sealed.is_some();
+            self.home_stalled = report.health.lease_expired && report.error.is_none();
+        } else if view.home_standbys().is_some() {
+            self.home_stalled = false;
         }
         let streaming = view.home_standbys().map(streaming_of).unwrap_or_default();
         // A replica that was removed from the spec has to leave the sync set too.
@@ -152,7 +160,7 @@ pub struct View<'a> {
     pub now_ms: u64,
     /// Wall-clock time, for timestamps and flap protection.
     pub wall: Timestamp,
-    /// Timeouts and thresholds.
+    /// The timeouts of the profile in the unit's status.
     pub timing: &'a Timing,
 }
 
@@ -234,7 +242,8 @@ impl View<'_> {
         self.stopped(memory, 0)
     }
 
-    fn stopped(&self, memory: &ControllerState, margin_ms: u64) -> Option<&'static str> {
+    /// Why the home has stopped, if it reports that, or its lease expired more than `margin_ms` ago.
+    pub(crate) fn stopped(&self, memory: &ControllerState, margin_ms: u64) -> Option<&'static str> {
         let status = &self.unit.status;
         if let Some(latest) = self.reports.get(&status.home)
             && latest.report.revision >= self.unit.metadata.revision
@@ -279,6 +288,8 @@ pub struct SafetyContext {
     pub serving: Option<Serving>,
     /// Unfinished moves of other units that precede this unit's.
     pub active_moves: usize,
+    /// The platform's timing profile, which the unit adopts when that is safe.
+    pub timing: TimingProfile,
 }
 
 /// Availability of the data centers.

@@ -7,9 +7,6 @@ use dujiang_postgres::{PostgresError, Replica, Upstream, WalCompatibility};
 use dujiang_unit::agent::{Action, PROMOTE, Process};
 use tokio::time::{Instant, sleep};
 
-/// Time for a fast shutdown during a move. Shorter than the controller's seal deadline, so that a failure is
-/// reported before it.
-const SEAL_TIMEOUT: Duration = Duration::from_secs(3);
 /// Time for transactions through sidecars to finish before a seal.
 const SIDECAR_DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// Time for a standby to replay its local WAL before a follow attempt fails.
@@ -104,6 +101,12 @@ pub(crate) async fn execute(
         Action::Detach => replica.detach().await?,
         Action::Promote { epoch, set } => {
             replica.lease(until_ms).await?;
+            // A guard never shortens a lease, and a failed promotion may have left one of a more patient profile.
+            if replica.lease_left_ms().await.is_none_or(|left_ms| left_ms > replica.timing().lease_ms) {
+                return Err(PostgresError::State(
+                    "the guard's lease does not match the timing profile yet".to_owned(),
+                ));
+            }
             replica.promote(epoch, &set).await?;
         }
         Action::SetSync { set } => {
@@ -113,7 +116,9 @@ pub(crate) async fn execute(
         Action::Open => replica.open_admission().await?,
         Action::Seal => {
             replica.wait_for_sidecars(SIDECAR_DRAIN_TIMEOUT).await;
-            replica.stop_gracefully(SEAL_TIMEOUT).await?;
+            // A failure must be reported by the controller's deadline.
+            let deadline = Duration::from_millis(replica.timing().seal_ms_max);
+            replica.stop_gracefully(deadline.saturating_sub(SIDECAR_DRAIN_TIMEOUT)).await?;
         }
         Action::StopNow => replica.stop_now().await?,
     }

@@ -12,8 +12,7 @@ use dujiang_api::unit::Unit;
 use dujiang_client::{Client, Method};
 use dujiang_pki::{AllowedPeers, Keyring, Role};
 use dujiang_postgres::{Installation, ListenMode, Settings, Tuning};
-use dujiang_service::lock;
-use dujiang_unit::Timing;
+use dujiang_service::{lease_thread, lock};
 use dujiang_unit::restart::RestartState;
 use tokio::sync::{Notify, watch};
 use tokio::task::{JoinHandle, JoinSet};
@@ -29,10 +28,12 @@ use crate::reporter::Reporter;
 use crate::runtime::Releases;
 use crate::shared::Shared;
 use crate::task::{self, TaskContext};
-use crate::{cache_file, faults, jwks, server};
+use crate::{cache_file, faults, host_stats, jwks, server};
 
 /// Time for all replicas to stop when the host shuts down.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(25);
+/// How often instances and tasks are reconciled while no resource changes.
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(500);
 /// How often the agent checks that its host has not been removed.
 const REVOCATION_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -68,10 +69,9 @@ pub async fn run(options: Options, shutdown: impl Future<Output = ()>) -> Result
 
     let (shared, report_now, stopped) = (Arc::new(shared), Arc::new(Notify::new()), Arc::new(Notify::new()));
     let reporter = Reporter::new(shared.clone(), resources.clone());
-    let reporting = tokio::spawn(reporter.run(report_now.clone(), stopped.clone()));
+    let reporting = lease_thread::handle().spawn(reporter.run(report_now.clone(), stopped.clone()));
     let (stop, stopping) = watch::channel(false);
-    let context =
-        TaskContext { timing: Timing::default(), resources: resources.clone(), report_now, stopping };
+    let context = TaskContext { resources: resources.clone(), report_now, stopping };
     let releases = Releases::new(shared.control.clone());
     let downloads = releases.completed.clone();
     let (instances, tasks) = (Instances::new(options, probe_client, keys, releases), BTreeMap::new());
@@ -144,8 +144,10 @@ struct Agent {
 
 impl Agent {
     async fn run(&mut self) {
-        let interval = Duration::from_millis(self.context.timing.renew_ms);
         loop {
+            let stats = host_stats::read(&self.shared.options.data);
+            *lock(&self.shared.host_stats) = stats;
+
             let resources = self.resources.borrow_and_update().clone();
             let name = self.shared.options.host.clone();
             if let Some(host) = resources.hosts.get(&name) {
@@ -158,7 +160,7 @@ impl Agent {
             }
             self.shared.set_instances(self.instances.report());
             tokio::select! {
-                changed = timeout(interval, self.resources.changed()) => {
+                changed = timeout(RECONCILE_INTERVAL, self.resources.changed()) => {
                     if let Ok(Err(_)) = changed {
                         return;
                     }
@@ -171,7 +173,11 @@ impl Agent {
 
     fn serve(&mut self, host: &HostSpec) {
         self.serving.get_or_insert_with(|| {
-            tokio::spawn(server::serve(self.shared.clone(), self.resources.clone(), host.agent_address()))
+            lease_thread::handle().spawn(server::serve(
+                self.shared.clone(),
+                self.resources.clone(),
+                host.agent_address(),
+            ))
         });
     }
 
@@ -189,10 +195,11 @@ impl Agent {
         if self.tasks.values().any(JoinHandle::is_finished) || resources.units_on(host).any(lacks_version) {
             self.alternatives = self.installation.alternatives().await;
         }
-        let mut handles = lock(&self.shared.handles);
+        // The lease thread needs this lock, so it is never held while a replica's files are read.
+        let handles = &self.shared.handles;
         self.tasks.retain(|unit, task| {
             if task.is_finished() {
-                handles.remove(unit);
+                lock(handles).remove(unit);
             }
             !task.is_finished()
         });
@@ -205,7 +212,7 @@ impl Agent {
                 let selected = self.installation.select(&self.alternatives, unit.version(), &settings.dir);
                 let missing = selected.map(|installation| settings.installation = installation).err();
                 let (handle, task) = task::spawn(settings, missing, self.context.clone());
-                handles.insert(name.clone(), handle);
+                lock(handles).insert(name.clone(), handle);
                 self.tasks.insert(name.clone(), task);
             }
         }

@@ -189,8 +189,8 @@ mod tests {
     use super::*;
     use crate::fixtures::{data_center, host, shared};
 
-    #[test]
-    fn metrics_cover_only_certificates_in_use() {
+    #[tokio::test]
+    async fn metrics_cover_only_certificates_in_use() {
         const LIFETIME_S: u64 = 1_000;
         let dir = tempfile::tempdir().unwrap();
         let ca = TestCa::with_lifetime(LIFETIME_S);

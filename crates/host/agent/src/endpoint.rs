@@ -9,15 +9,12 @@ use dujiang_api::error::chain;
 use dujiang_api::protocol::{AgentReply, AgentReport};
 use dujiang_client::{Client, Error, Method};
 use dujiang_service::lock;
+use dujiang_unit::Timing;
 use tokio::time::Instant;
 
-/// Leases count from the send time, so a later response would grant almost nothing.
-const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Reports in flight: as many as are sent before the first times out. Each has its own connection, so that
+/// Reports in flight: enough to outlast several lost ones. Each has its own connection, so that
 /// head-of-line blocking cannot cost a lease.
 const REPORTS_MAX: usize = 4;
-/// After two renewal intervals without any response, the watch moves to another server.
-const STALL_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// One control server.
 #[derive(Debug)]
@@ -53,9 +50,12 @@ impl Endpoint {
         &self,
         host: &HostId,
         report: &AgentReport,
+        timing: &Timing,
     ) -> Result<AgentReply, String> {
         let request = self.client.request(Method::POST, &format!("/v1/agents/{host}/report"));
-        let result = request.timeout(REPORT_TIMEOUT).body(report).json().await;
+        // Leases count from the send time, so a later response would grant almost nothing.
+        let limit = Duration::from_millis(timing.lease_ms - timing.renew_ms);
+        let result = request.timeout(limit).body(report).json().await;
         let others_pending = self.in_flight.fetch_sub(1, Ordering::AcqRel) > 1;
         match &result {
             // A later report may have succeeded in the meantime.
@@ -68,9 +68,10 @@ impl Endpoint {
     }
 
     /// Moves the watch to another server if this one has stalled, and returns whether it has.
-    pub(crate) fn check_stalled(&self, now: Instant) -> bool {
-        let stalled = lock(&self.waiting_since)
-            .is_some_and(|since| now.saturating_duration_since(since) > STALL_TIMEOUT);
+    pub(crate) fn check_stalled(&self, now: Instant, timing: &Timing) -> bool {
+        let limit = Duration::from_millis(timing.fresh_ms - timing.renew_ms);
+        let stalled =
+            lock(&self.waiting_since).is_some_and(|since| now.saturating_duration_since(since) > limit);
         if stalled {
             self.fail();
         }
@@ -102,9 +103,10 @@ mod tests {
     fn detects_stalled_server() {
         let endpoint = endpoint();
         assert!(endpoint.try_reserve());
-        assert!(!endpoint.check_stalled(Instant::now()));
-        let later = Instant::now() + STALL_TIMEOUT + Duration::from_millis(1);
-        assert!(endpoint.check_stalled(later));
-        assert!(!endpoint.check_stalled(later), "the timeout restarts with the next report");
+        assert!(!endpoint.check_stalled(Instant::now(), &Timing::PATIENT));
+        let later = Instant::now() + Duration::from_millis(1_001);
+        assert!(!endpoint.check_stalled(later, &Timing::PATIENT));
+        assert!(endpoint.check_stalled(later, &Timing::FAST));
+        assert!(!endpoint.check_stalled(later, &Timing::FAST), "the timeout restarts with the next report");
     }
 }

@@ -11,18 +11,15 @@ use dujiang_api::{DcId, Epoch, HostId, Revision, UnitId};
 use dujiang_postgres::{Replica, Settings, State};
 use dujiang_service::clock::boottime_ms;
 use dujiang_service::lock;
-use dujiang_unit::Timing;
 use dujiang_unit::agent::{self, AgentView, LocalState, Process};
 use dujiang_unit::lease::{HeldLease, Promises};
 use dujiang_unit::restart::RestartState;
 use jiff::{SignedDuration, Timestamp};
-use tokio::sync::mpsc;
+use tokio::sync::Notify;
 
 use crate::cache::ResourceCache;
 use crate::maintenance::Maintenance;
 
-/// Capacity of the grant queue. A later grant supersedes earlier ones.
-const GRANTS_MAX: usize = 4;
 /// How long drift stays in reports; the alert `ConfigurationDrift` fires for the same time.
 const DRIFT_REPORTED: SignedDuration = SignedDuration::from_hours(1);
 
@@ -33,14 +30,16 @@ pub(crate) struct ReplicaHandle {
     pub(crate) host: HostId,
     pub(crate) unit: UnitId,
     settings: Settings,
-    timing: Timing,
     /// The highest epoch in the state file at startup, if readable. Allows promises before the replica is
     /// open, which can take longer than a peer's remaining lease.
     persisted_epoch: Option<Epoch>,
     observation: Mutex<Observation>,
     promises: Mutex<Promises>,
     restart: Mutex<RestartState>,
-    grants: mpsc::Sender<HeldLease>,
+    /// The current lease; on a primary, only what the guard has accepted.
+    lease: Mutex<Option<HeldLease>>,
+    /// Wakes the task of a standby that has received the lease for its promotion.
+    pub(crate) granted: Notify,
     /// Set once the replica is open. The task owns it.
     replica: OnceLock<(Weak<Replica>, Weak<Maintenance>)>,
 }
@@ -56,18 +55,14 @@ pub(crate) struct Observation {
     pub(crate) reason: String,
     /// The last failure with its root cause.
     pub(crate) error: Option<String>,
-    /// The lease that the guard has accepted.
-    pub(crate) lease: Option<HeldLease>,
     /// A primary is unhealthy unless another write probe succeeds by this time.
     pub(crate) healthy_until_ms: u64,
     pub(crate) stats: ReplicaStats,
 }
 
 impl ReplicaHandle {
-    /// Returns the handle and the task's receiver of lease grants.
-    pub(crate) fn new(settings: Settings, timing: Timing) -> (Self, mpsc::Receiver<HeldLease>) {
-        let (grants, granted) = mpsc::channel(GRANTS_MAX);
-        let promises = Mutex::new(Promises::after_start(boottime_ms(), &timing));
+    pub(crate) fn new(settings: Settings) -> Self {
+        let promises = Mutex::new(Promises::after_start(boottime_ms()));
         let observed = Mutex::new(Observation {
             reason: "the agent has just started".to_owned(),
             ..Observation::default()
@@ -80,22 +75,19 @@ impl ReplicaHandle {
             )
             .ok();
         let replica = OnceLock::new();
-        (
-            Self {
-                dc,
-                host: HostId::from(&settings.member),
-                unit,
-                settings,
-                timing,
-                persisted_epoch,
-                observation: observed,
-                promises,
-                restart: Mutex::default(),
-                grants,
-                replica,
-            },
-            granted,
-        )
+        Self {
+            dc,
+            host: HostId::from(&settings.member),
+            unit,
+            settings,
+            persisted_epoch,
+            observation: observed,
+            promises,
+            restart: Mutex::default(),
+            lease: Mutex::default(),
+            granted: Notify::new(),
+            replica,
+        }
     }
 
     /// Publishes the opened replica for metrics, drift reports and jobs.
@@ -172,10 +164,36 @@ impl ReplicaHandle {
         })
     }
 
-    /// Forwards a lease grant to the task.
-    pub(crate) fn grant(&self, held: HeldLease) {
-        // If the queue is full, the next grant follows in half a second.
-        let _ = self.grants.try_send(held);
+    /// The current lease, which may have expired.
+    pub(crate) fn lease(&self) -> Option<HeldLease> {
+        *lock(&self.lease)
+    }
+
+    /// Applies a grant without the task's help. A primary's lease counts only once the guard has accepted it. A
+    /// standby's lease reaches the guard only at promotion, so that its expiry cannot stop a standby.
+    pub(crate) async fn grant(&self, held: HeldLease) {
+        let is_primary = lock(&self.observation).local.as_ref().is_some_and(|local| match local.process {
+            Process::Primary { epoch, .. } => epoch == held.epoch,
+            _ => local.busy == Some(agent::PROMOTE) && local.epoch_seen == held.epoch,
+        });
+        if !is_primary {
+            self.record_lease(held);
+            return self.granted.notify_one();
+        }
+
+        let Some(replica) = self.replica() else { return };
+        match replica.lease(held.until_ms).await {
+            Ok(()) => self.record_lease(held),
+            Err(error) => {
+                tracing::warn!(unit = %self.unit, error = error.chain(), "the guard did not accept the lease");
+            }
+        }
+    }
+
+    /// Merges a lease into the current one, without passing it to the guard.
+    pub(crate) fn record_lease(&self, held: HeldLease) {
+        let mut lease = lock(&self.lease);
+        *lease = Some(lease.map_or(held, |lease| lease.merge(held)));
     }
 
     /// Handles a peer's promise request.
@@ -187,7 +205,7 @@ impl ReplicaHandle {
         let unit = min_epoch.and_then(|min_epoch| {
             resources.unit_on(&self.unit, &self.host).filter(|unit| unit.status.epoch >= min_epoch)
         });
-        lock(&self.promises).request(unit.map(AsRef::as_ref), request, &self.timing, boottime_ms())
+        lock(&self.promises).request(unit.map(AsRef::as_ref), request, boottime_ms())
     }
 
     fn with_view<R>(&self, resources: &ResourceCache, read: impl FnOnce(Option<AgentView>, &str) -> R) -> R {
@@ -200,7 +218,7 @@ impl ReplicaHandle {
             *healthy = now_ms < observed.healthy_until_ms;
         }
         let unit = resources.unit_on(&self.unit, &self.host).map(AsRef::as_ref);
-        let view = AgentView { dc: &self.dc, unit, local: &local, lease: observed.lease, promises, now_ms };
+        let view = AgentView { dc: &self.dc, unit, local: &local, lease: self.lease(), promises, now_ms };
         read(Some(view), &observed.reason)
     }
 }

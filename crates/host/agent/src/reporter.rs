@@ -2,17 +2,20 @@
 //! leases through promises from peer agents.
 //!
 //! A report never waits for the previous response, so a lost packet or a slow server costs only one of
-//! several chances to renew a lease.
+//! several chances to renew a lease. All of this runs on the lease thread.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
 use dujiang_api::error::chain;
+use dujiang_api::platform::TimingProfile;
 use dujiang_api::protocol::{AgentReply, AgentReport, PromiseReply, PromiseRequest};
 use dujiang_api::{DcId, Epoch, HostId, UnitId};
 use dujiang_service::clock::boottime_ms;
-use dujiang_unit::lease::HeldLease;
+use dujiang_service::lock;
+use dujiang_unit::Timing;
+use dujiang_unit::lease::{HeldLease, PROMISE_MS};
 use futures_util::future::join_all;
 use tokio::sync::{Notify, mpsc, watch};
 use tokio::task::JoinSet;
@@ -21,16 +24,13 @@ use tokio::time::{Instant, sleep_until};
 use crate::cache::ResourceCache;
 use crate::endpoint::Endpoint;
 use crate::handle::ReplicaHandle;
+use crate::preflight;
 use crate::shared::Shared;
-use crate::{host_stats, preflight};
 
 /// Minimum time between reports, which batches changes that occur together.
 const REPORT_SPACING: Duration = Duration::from_millis(10);
 /// A slower promise would have almost expired on arrival.
 const PROMISE_TIMEOUT: Duration = Duration::from_secs(2);
-/// Time without a leader's response before peers are contacted. Two renewal intervals tolerate one lost
-/// packet and leave several attempts within a lease.
-const LEADERLESS_MAX: Duration = Duration::from_secs(1);
 /// Concurrent promise rounds: as many as start before the first times out.
 const ROUNDS_MAX: usize = 4;
 /// Capacity of the response queue; exceeds the reports in flight to all servers.
@@ -84,10 +84,12 @@ impl Reporter {
 
     /// Reports once per renewal interval and whenever `report_now` is notified, until `stopped` is notified.
     pub(crate) async fn run(mut self, report_now: Arc<Notify>, stopped: Arc<Notify>) {
-        let interval = Duration::from_millis(dujiang_unit::Timing::default().renew_ms);
         loop {
             let (started, mut early) = (Instant::now(), false);
             self.report();
+            // Promises are short in every profile.
+            let timing = if self.connected { self.timing() } else { Timing::FAST };
+            let interval = Duration::from_millis(timing.renew_ms);
             loop {
                 tokio::select! {
                     () = sleep_until(started + if early { REPORT_SPACING } else { interval }) => break,
@@ -99,13 +101,22 @@ impl Reporter {
         }
     }
 
+    /// The least patient profile by which a control server may judge this host or one of its replicas.
+    fn timing(&self) -> Timing {
+        let resources = self.resources.borrow();
+        let platform = TimingProfile::of(resources.data_centers.values().map(AsRef::as_ref));
+        let units = resources.units_on(&self.shared.options.host).map(|(_, unit)| unit.status.timing);
+        Timing::of(units.fold(platform, Ord::min))
+    }
+
     /// Sends a report to every control server, so that followers are ready to take over.
     fn report(&mut self) {
         self.fall_back_to_peers();
         let Some((report, sent_ms)) = self.build_report() else { return };
         self.skipped = false;
+        let timing = self.timing();
         for server in &self.shared.servers {
-            server.check_stalled(Instant::now());
+            server.check_stalled(Instant::now(), &timing);
             if server.try_reserve() {
                 let host = self.shared.options.host.clone();
                 tokio::spawn(send_report(
@@ -113,6 +124,7 @@ impl Reporter {
                     host,
                     report.clone(),
                     sent_ms,
+                    timing,
                     self.responses.0.clone(),
                 ));
             } else {
@@ -133,6 +145,8 @@ impl Reporter {
                 shared.options.host.clone(),
                 report.clone(),
                 sent_ms,
+                // The control plane may have stopped too, which must not delay the shutdown.
+                Timing::FAST,
                 responses.clone(),
             )
         });
@@ -162,7 +176,7 @@ impl Reporter {
             instances: self.shared.instances(),
             renew,
             replica_stats: stats,
-            host: host_stats::read(&self.shared.options.data),
+            host: *lock(&self.shared.host_stats),
             versions: self.shared.versions.clone(),
             preflight: self.shared.preflight.report(),
         };
@@ -188,7 +202,7 @@ impl Reporter {
     fn handle_leader_reply(&mut self, reply: AgentReply, sent_ms: u64) {
         // The leader shortens leases by the time since it last reached its store. That time counts as
         // leaderless, so that peers are contacted early enough.
-        let lease_ms = dujiang_unit::Timing::default().lease_ms;
+        let lease_ms = self.timing().lease_ms;
         let shortfall_ms = reply.leases.values().map(|lease| lease_ms.saturating_sub(lease.ttl_ms)).max();
         let leader_seen_at = Instant::now().checked_sub(Duration::from_millis(shortfall_ms.unwrap_or(0)));
         self.leader_seen_at = self.leader_seen_at.max(leader_seen_at);
@@ -198,12 +212,15 @@ impl Reporter {
             tracing::info!("the control plane accepts reports again");
         }
         if let Some(request) = reply.preflight {
+            let _workers = self.shared.workers.enter();
             preflight::start(self.shared.clone(), self.resources.clone(), request);
         }
         let handles = self.shared.handles();
         for (unit, lease) in reply.leases {
             if let Some(handle) = handles.get(&unit) {
-                handle.grant(HeldLease::from_grant(lease, sent_ms));
+                // A frozen guard must not delay other units.
+                let handle = Arc::clone(handle);
+                tokio::spawn(async move { handle.grant(HeldLease::from_grant(lease, sent_ms)).await });
             }
         }
     }
@@ -212,7 +229,9 @@ impl Reporter {
     /// leases may be about to expire.
     fn fall_back_to_peers(&mut self) {
         while self.rounds.try_join_next().is_some() {}
-        let leaderless = self.leader_seen_at.unwrap_or(self.started).elapsed() >= LEADERLESS_MAX;
+        // Two renewal intervals tolerate one lost packet and leave several attempts within a lease.
+        let leaderless_max = Duration::from_millis(2 * self.timing().renew_ms);
+        let leaderless = self.leader_seen_at.unwrap_or(self.started).elapsed() >= leaderless_max;
         if leaderless {
             self.shared.metrics.reports_failed.inc();
             if std::mem::replace(&mut self.connected, false) {
@@ -245,9 +264,10 @@ async fn send_report(
     host: HostId,
     report: Arc<AgentReport>,
     sent_ms: u64,
+    timing: Timing,
     responses: mpsc::Sender<ReportResponse>,
 ) {
-    let result = server.send_report(&host, &report).await;
+    let result = server.send_report(&host, &report, &timing).await;
     // Fails only after the reporter has stopped.
     let _ = responses.send(ReportResponse { server, sent_ms, result }).await;
 }
@@ -261,8 +281,8 @@ async fn extend_lease(shared: &Shared, handle: &ReplicaHandle, resources: &Resou
             peers.iter().map(|peer| request_promise(shared, &handle.unit, epoch, peer, ttl_ms, resources));
         join_all(requests).await.into_iter().collect::<Result<(), String>>()
     };
-    match collect_promises(dujiang_unit::Timing::default().lease_ms, request).await {
-        Ok(until_ms) => handle.grant(HeldLease { epoch, until_ms }),
+    match collect_promises(PROMISE_MS, request).await {
+        Ok(until_ms) => handle.grant(HeldLease { epoch, until_ms }).await,
         Err(reason) => {
             tracing::warn!(unit = %handle.unit, reason, "the lease cannot be extended without the control plane");
         }

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use axum::extract::{DefaultBodyLimit, Extension, FromRequest, Path, Request, State};
 use axum::http::{StatusCode, header};
-use axum::middleware::{Next, from_fn};
+use axum::middleware::{Next, from_fn, from_fn_with_state};
 use axum::response::{IntoResponse, Response};
 use axum::routing::{get, post};
 use axum::{Json, Router};
@@ -22,7 +22,7 @@ use dujiang_service::http::{Limits, Server, problem_response};
 use dujiang_service::metrics;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
-use tokio::task::spawn_blocking;
+use tokio::task::{JoinSet, spawn_blocking};
 use tokio::time::{sleep, timeout};
 
 use crate::cache::ResourceCache;
@@ -90,8 +90,9 @@ fn router(app: App) -> Router {
     Router::new()
         .route("/healthz", get(|| async { "ok\n" }))
         .route("/metrics", get(metrics))
-        .route("/v1/promises", post(promise))
         .merge(control_routes)
+        .route_layer(from_fn_with_state(app.clone(), leave_lease_thread))
+        .route("/v1/promises", post(promise))
         .fallback(|| async {
             problem_response(&Problem::new(
                 Code::RouteUnknown,
@@ -101,6 +102,17 @@ fn router(app: App) -> Router {
         .method_not_allowed_fallback(|| async { problem_response(&Problem::new(Code::MethodNotAllowed, "")) })
         .layer(DefaultBodyLimit::max(BODY_BYTES_MAX))
         .with_state(app)
+}
+
+/// Connections are served on the lease thread, where only promises are handled.
+async fn leave_lease_thread(State(app): State<App>, request: Request, next: Next) -> Response {
+    // Dropping the set cancels the handler of a client that has disconnected.
+    let mut handler = JoinSet::new();
+    handler.spawn_on(next.run(request), &app.shared.workers);
+    match handler.join_next().await {
+        Some(Ok(response)) => response,
+        _ => problem_response(&Problem::new(Code::Internal, "the agent is shutting down")),
+    }
 }
 
 async fn require_control(Extension(peer): Extension<Peer>, request: Request, next: Next) -> Response {
@@ -192,7 +204,7 @@ async fn metrics(State(app): State<App>) -> Response {
     let handles = app.shared.handles();
     let resources = app.resources.borrow().clone();
     let mut families = app.shared.metrics.collect(&handles, &resources);
-    // Files are read on blocking threads, so that a stalled disk cannot delay promises.
+    // Files are read on blocking threads, so that a stalled disk cannot delay other replicas.
     let certificates = Arc::clone(&app.shared.certificates);
     let certificate_metrics = spawn_blocking(move || certificates.metrics(&resources));
     let jwks_file = super::jwks::cache_file(&app.shared.options);

@@ -5,9 +5,11 @@ use std::sync::{Arc, Mutex};
 
 use dujiang_api::UnitId;
 use dujiang_api::report::InstanceReport;
+use dujiang_api::rpo::HostStats;
 use dujiang_client::Client;
-use dujiang_pki::{AllowedPeers, Role};
+use dujiang_pki::{AllowedPeers, Role, http_client};
 use dujiang_service::lock;
+use tokio::runtime::Handle;
 
 use crate::certificates::CertificateManager;
 use crate::endpoint::Endpoint;
@@ -28,6 +30,10 @@ pub(crate) struct Shared {
     pub(crate) metrics: Metrics,
     pub(crate) handles: Mutex<BTreeMap<UnitId, Arc<ReplicaHandle>>>,
     pub(crate) instances: Mutex<BTreeMap<String, InstanceReport>>,
+    /// Read by the main loop, because that can block on the disk.
+    pub(crate) host_stats: Mutex<Option<HostStats>>,
+    /// The runtime of everything that must stay off the lease thread.
+    pub(crate) workers: Handle,
     /// Software versions, for evidence.
     pub(crate) versions: BTreeMap<String, String>,
     pub(crate) preflight: Arc<PreflightRunner>,
@@ -37,8 +43,18 @@ impl Shared {
     pub(crate) fn new(options: Options) -> Result<Self, AgentError> {
         let client = |role| mtls_client(&options.identity, AllowedPeers::roles(&[role]));
         let control = Client::with_http(&options.control, client(Role::Control)?);
+        // The lease thread has its own connections. The timeout of a report also bounds its handshake.
+        let reports = http_client(&options.identity, AllowedPeers::roles(&[Role::Control]))?.build()?;
         Ok(Self {
-            servers: control.per_endpoint().into_iter().map(Endpoint::new).map(Arc::new).collect(),
+            host_stats: Mutex::default(),
+            workers: Handle::current(),
+            servers: control
+                .with_connections(reports)
+                .per_endpoint()
+                .into_iter()
+                .map(Endpoint::new)
+                .map(Arc::new)
+                .collect(),
             promises: client(Role::Agent)?,
             certificates: Arc::new(CertificateManager::new(&options, control.clone())),
             metrics: Metrics::default(),

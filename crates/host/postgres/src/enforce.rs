@@ -88,6 +88,12 @@ impl Replica {
         Ok(())
     }
 
+    /// Whether an observation has found an override that [`Self::enforce_configuration`] has yet to revert.
+    pub fn needs_repair(&self) -> bool {
+        let log = self.files.drift();
+        log.needs_reload || log.unverified.is_some()
+    }
+
     /// The overrides detected since the agent started, ordered by setting.
     pub fn drift(&self) -> Vec<Drift> {
         self.files.drift().entries.values().cloned().collect()

@@ -49,6 +49,7 @@ impl Replica {
         let monitor = lock(&self.monitor);
         let damage = state.lost.or(missing.map(|name| format!("{name} is missing")));
         ReplicaHealth {
+            lease_expired: false,
             restarting: false,
             damage: damage.or_else(|| monitor.detector.damage()).filter(|_| exists),
             remedy: None,

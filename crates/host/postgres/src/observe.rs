@@ -20,8 +20,6 @@ use crate::replica::{Replica, SealCache};
 use crate::sql::{Session, field, flag};
 use crate::wal;
 
-/// Short, so that the state machine learns promptly of a stalled server.
-const OBSERVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// How long reading the control file may take.
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -67,7 +65,9 @@ impl Replica {
         if self.is_stopped().await? {
             return Ok(Process::Stopped { sealed: self.sealed().await });
         }
-        match timeout(OBSERVE_TIMEOUT, self.query_state()).await {
+        // The state machine learns of a stalled server before the last report would have become stale.
+        let limit = Duration::from_millis(self.timing().fresh_ms * 2 / 3);
+        match timeout(limit, self.query_state()).await {
             Ok(Ok(process)) => Ok(process),
             Ok(Err(error)) => {
                 tracing::debug!(unit = %self.settings.unit, error = %error.chain(), "PostgreSQL did not respond");

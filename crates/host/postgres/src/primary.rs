@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use dujiang_api::unit::SyncSet;
 use dujiang_api::{Epoch, Lsn};
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 use tokio_postgres::error::SqlState;
 
 use crate::catalog::{allow_set_sql, retire_other_sets_sql};
@@ -21,16 +21,12 @@ use crate::wal;
 const PROMOTE_POLL: Duration = Duration::from_millis(5);
 const SETTING_POLL: Duration = Duration::from_millis(2);
 const NO_HBA_ENTRY: SqlState = SqlState::INVALID_AUTHORIZATION_SPECIFICATION;
-/// Includes replay of the remaining WAL. Shorter than the controller's deadline.
-const PROMOTE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long a setting may take to reach every process.
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(3);
 /// A WAL sender that has not applied a setting by then is terminated; its replacement starts with it.
 const SENDER_RELOAD_TIMEOUT: Duration = Duration::from_millis(300);
 /// How long members may take to flush the confirming commit.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
-/// Shorter than a lease, so that a stalled disk lets the lease expire.
-const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 
 impl Replica {
@@ -61,7 +57,8 @@ impl Replica {
         }
         self.update_state(move |now| *now = State { primary_epoch: Some(epoch), ..state }).await?;
         session.row("request the promotion", "SELECT pg_promote(false)").await?;
-        let deadline = Instant::now() + PROMOTE_TIMEOUT;
+        // Includes replay of the remaining WAL, and ends before the controller's deadline.
+        let deadline = Instant::now() + Duration::from_millis(self.timing().promote_ms_max * 2 / 3);
         while flag(&session.row("watch the promotion", "SELECT pg_is_in_recovery()").await?, 0) {
             if Instant::now() >= deadline {
                 return Err(PostgresError::Timeout("promote"));
@@ -242,15 +239,17 @@ impl Replica {
         session.rows_within(CHECKPOINT_TIMEOUT, "checkpoint", "CHECKPOINT").await.map(drop)
     }
 
-    /// Commits a write to the local disk, with a timeout of one second.
+    /// Commits a write to the local disk, within the `probe_ms_max` of the timing profile.
     pub async fn write_probe(&self) -> Result<(), PostgresError> {
         let mut slot = self.probe.lock().await;
         let session = match slot.take() {
             Some(session) if !session.is_closed() => session,
             _ => self.new_session().await?,
         };
-        let write = session.rows("write the probe", "UPDATE dujiang.probe SET written_at = now()");
-        timeout(PROBE_TIMEOUT, write).await.map_err(|_| PostgresError::Timeout("write to the disk"))??;
+        let limit = Duration::from_millis(self.timing().probe_ms_max);
+        session
+            .rows_within(limit, "write to the disk", "UPDATE dujiang.probe SET written_at = now()")
+            .await?;
         // A session is reused only after success; a stalled one is dropped.
         *slot = Some(session);
         Ok(())

@@ -4,12 +4,15 @@ use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
 use std::time::{Instant, SystemTime};
 
+use dujiang_api::platform::TimingProfile;
 use dujiang_api::unit::SyncSet;
 use dujiang_api::{Epoch, Position};
 use dujiang_pki::postgres::Tls;
 use dujiang_service::files::FileVersion;
+use dujiang_service::lock;
 use dujiang_service::metrics::Labels;
 use dujiang_service::process::Process;
+use dujiang_unit::Timing;
 
 use crate::config::ConfigFiles;
 use crate::error::{PostgresError, file_error};
@@ -27,6 +30,7 @@ pub struct Replica {
     pub(crate) settings: Settings,
     pub(crate) files: ConfigFiles,
     pub(crate) tls: Tls,
+    timing: Mutex<TimingProfile>,
     /// Version of the certificate file that PostgreSQL has loaded.
     pub(crate) loaded_certificate: Mutex<Option<FileVersion>>,
     pub(crate) state_file: Arc<StateFile>,
@@ -64,6 +68,7 @@ impl Replica {
             monitor: Arc::new(Mutex::new(Monitor::new(state_file.get().flushed))),
             state_file: Arc::new(state_file),
             disk: Arc::default(),
+            timing: Mutex::default(),
             run: Mutex::new(None),
             lease_lost: Mutex::new(None),
             sealed: Mutex::new(SealCache::Unread),
@@ -82,6 +87,16 @@ impl Replica {
     /// The replica's configuration.
     pub fn settings(&self) -> &Settings {
         &self.settings
+    }
+
+    /// The timeouts of the unit's timing profile.
+    pub fn timing(&self) -> Timing {
+        Timing::of(*lock(&self.timing))
+    }
+
+    /// Sets the timing profile for later probes, observations and actions.
+    pub fn set_timing(&self, profile: TimingProfile) {
+        *lock(&self.timing) = profile;
     }
 
     /// The durable state.
@@ -162,7 +177,7 @@ impl Replica {
     /// Drops the cached connections after the server has stopped or stalled.
     pub(crate) async fn close_sessions(&self) {
         *self.session.lock().await = None;
-        *self.probe.lock().await = None;
+        // The write probe replaces its own session. It may be waiting for the disk, which must not block an observation.
         if let Ok(mut session) = self.metrics_session.try_lock() {
             *session = None;
         }

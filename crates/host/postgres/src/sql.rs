@@ -20,9 +20,9 @@ use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage, SimpleQueryRow};
 use crate::error::{PostgresError, file_error};
 
 /// Includes TLS and authentication.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// Default for short statements.
-pub(crate) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(2);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// Default for short statements. It outlasts a stall, because a timeout during a promotion costs an epoch.
+pub(crate) const STATEMENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Longer than the reconfiguration of the sync set after the loss of a standby.
 const COMMIT_TIMEOUT: Duration = Duration::from_secs(10);

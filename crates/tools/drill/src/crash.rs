@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use dujiang_api::drill::HostFault;
 use dujiang_api::operation::Operation;
+use dujiang_api::platform::TimingProfile;
 use dujiang_api::status::Status;
 use dujiang_api::{DcId, UnitId};
 use dujiang_devcluster::Failure;
@@ -19,10 +20,25 @@ use crate::outage::{self, UnitOutage};
 use crate::processes;
 use crate::protocol::WorkloadRequest;
 
-/// Recovery time objectives. Losing the leader takes longer, because its successor counts leases from the last heartbeat.
-const DC_LOSS_RTO_MS: f64 = 5_000.0;
-const LEADER_LOSS_RTO_MS: f64 = 6_000.0;
-const PRIMARY_CRASH_RTO_MS: f64 = 2_000.0;
+/// Recovery time objectives in milliseconds.
+struct Objectives {
+    dc_loss: f64,
+    /// Longer, because the leader's successor counts leases from the last heartbeat.
+    leader_loss: f64,
+    primary_crash: f64,
+}
+
+impl Objectives {
+    fn of(profile: TimingProfile) -> Self {
+        match profile {
+            TimingProfile::Fast => Self { dc_loss: 5_000.0, leader_loss: 6_000.0, primary_crash: 2_000.0 },
+            // On a shared machine, the promotion is slower too.
+            TimingProfile::Patient => {
+                Self { dc_loss: 20_000.0, leader_loss: 21_000.0, primary_crash: 10_000.0 }
+            }
+        }
+    }
+}
 
 pub(crate) async fn dc_loss(
     context: &mut DrillContext<'_>,
@@ -30,8 +46,9 @@ pub(crate) async fn dc_loss(
     before: &Status,
     dc: &DcId,
 ) -> Result<(), Failure> {
+    let objectives = Objectives::of(context.report.timing);
     context.report.limit_ms =
-        Some(if before.leader == dc.as_str() { LEADER_LOSS_RTO_MS } else { DC_LOSS_RTO_MS });
+        Some(if before.leader == dc.as_str() { objectives.leader_loss } else { objectives.dc_loss });
     context.fault.dc = Some(dc.clone());
     let injected_at = if is_local(&context.environment.data) {
         context.power_off(operation, vec![dc.clone()])?
@@ -63,7 +80,8 @@ pub(crate) async fn primary_crash(
     } else {
         context.inject_through_api(operation, Duration::ZERO).await?;
     }
-    (context.report.killed, context.report.limit_ms) = (1, Some(PRIMARY_CRASH_RTO_MS));
+    context.report.killed = 1;
+    context.report.limit_ms = Some(Objectives::of(context.report.timing).primary_crash);
     await_failover(context, operation, before, Instant::now(), |name| name == unit).await
 }
 

@@ -108,6 +108,7 @@ pub(crate) async fn submit_drill(
     report
         .remarks
         .extend(drill.approved_operations.iter().map(|name| format!("{name} had four-eyes approval")));
+    report.remarks.push(format!("measured with the timing profile {}", drill.timing));
 
     let WriteCounts { acknowledged, rejected, unknown, lost } = findings.writes;
     let examples = findings.violations.iter().take(EXAMPLES_MAX).cloned().collect();

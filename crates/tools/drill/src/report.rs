@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
+use dujiang_api::platform::TimingProfile;
 use dujiang_api::rpo::ReplicationLag;
 use dujiang_api::{DcId, UnitId};
 use serde::Serialize;
@@ -16,6 +17,8 @@ use crate::summary::Summary;
 pub struct Report {
     /// The scenario, such as `loss of chengdu-1`.
     pub subject: String,
+    /// The most patient timing profile of any unit at the time of the fault. The limits depend on it.
+    pub timing: TimingProfile,
     /// Processes killed.
     pub killed: usize,
     /// Target for each unit's outage, or for the median hold of moves.
@@ -121,8 +124,13 @@ impl Report {
     /// The worst client impact, followed by the conclusion.
     pub(crate) fn summary(&self) -> String {
         let worst = self.units.iter().max_by(|a, b| a.1.outage_ms.total_cmp(&b.1.outage_ms));
-        let outage = worst
-            .map(|(unit, outage)| format!("longest outage {:.1} s in {unit}; ", outage.outage_ms / 1000.0));
+        let outage = worst.map(|(unit, outage)| {
+            format!(
+                "longest outage {:.1} s in {unit} (timing profile {}); ",
+                outage.outage_ms / 1000.0,
+                self.timing
+            )
+        });
         let hold = self.median_hold_ms.map(|ms| format!("median hold {ms:.1} ms; "));
         outage.or(hold).unwrap_or_default() + &self.conclusion()
     }

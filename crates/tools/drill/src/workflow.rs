@@ -226,6 +226,8 @@ impl DrillDriver<'_> {
         let context = &mut self.context;
         let cancel = &context.options.cancel;
         let before = context.client.status().await?;
+        context.report.timing =
+            before.units.values().map(|view| view.unit.status.timing).max().unwrap_or_default();
         cancel
             .run_until_cancelled(context.notify_workload(WorkloadRequest::BeforeFault))
             .await

@@ -6,13 +6,15 @@ use dujiang_lab::fault::Fault;
 use crate::lab;
 
 /// Network faults and freezes; the end-to-end tests cover crashes.
-const CASES: [(Fault, Activity); 6] = [
+const CASES: [(Fault, Activity); 8] = [
     (Fault::Isolate, Activity::Load),
     (Fault::DropOutbound, Activity::Load),
     (Fault::CutControl, Activity::Load),
     (Fault::Loss, Activity::Load),
     (Fault::FreezePostgres, Activity::Load),
     (Fault::CutLink, Activity::Failover),
+    (Fault::StallAgent(4), Activity::Load),
+    (Fault::StallControl(4), Activity::Load),
 ];
 
 #[test]

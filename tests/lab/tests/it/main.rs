@@ -45,7 +45,7 @@ fn fails_if_name_selects_no_test() {
 
 /// Starts a healthy platform with a replicated control plane.
 async fn platform(lab: &Lab) -> Cluster {
-    let started = async { Cluster::prepare_in(lab.networks())?.up_ha().await };
+    let started = async { Cluster::prepare_in(lab.networks())?.with_fast_failover()?.up_ha().await };
     match started.await {
         Ok(cluster) => cluster,
         Err(error) => panic!("{error}: {:?}", std::error::Error::source(&error)),

@@ -68,6 +68,7 @@ fn record(rng: &mut ChaCha8Rng, unit: usize, options: &Options) -> Unit {
     };
     let slots: SlotRange = format!("{unit}-{unit}").parse().unwrap_or_else(|_| unreachable!("a slot number"));
     let is_regional = options.scenario == Scenario::Regions && durability == Durability::Synchronous;
+    let is_strict = options.scenario == Scenario::Stalls && rng.random_bool(0.5);
     let spec = UnitSpec {
         application: AppId::new("app").unwrap_or_else(|_| unreachable!("a name")),
         home,
@@ -76,7 +77,7 @@ fn record(rng: &mut ChaCha8Rng, unit: usize, options: &Options) -> Unit {
         durability,
         failure_domain: if is_regional { FailureDomain::Region } else { FailureDomain::DataCenter },
         port: None,
-        failover: FailoverPolicy::default(),
+        failover: if is_strict { FailoverPolicy::Strict } else { FailoverPolicy::Automatic },
         buffers_mb: BUFFERS_MB_DEFAULT,
         version: None,
         parameters: [].into(),

@@ -2,6 +2,8 @@
 
 use std::ops::Range;
 
+use dujiang_api::platform::TimingProfile;
+use dujiang_unit::Timing;
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 
@@ -18,6 +20,10 @@ const RECOVERY_MAX: Micros = 60 * SECOND;
 const ABSENCE: f64 = 0.15;
 /// Maximum duration of any other fault.
 const FAULT_MAX: Micros = 12 * SECOND;
+/// The disk stall that every timing profile must tolerate.
+const DISK_STALL_MAX: Micros = 8 * SECOND;
+/// Longest stall, as of a laptop that sleeps.
+const STALL_MAX: Micros = 30 * SECOND;
 
 /// The start or end of a fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -50,6 +56,10 @@ pub enum Fault {
     Backup,
     /// The control plane ends, and the store is replaced by that backup.
     Restore,
+    /// Every machine and the control plane pause for a duration.
+    PauseAll(Micros),
+    /// An operator changes the platform's timing profile.
+    SetTiming(TimingProfile),
 }
 
 /// The fault schedule of a run.
@@ -57,6 +67,10 @@ pub enum Fault {
 pub struct Plan {
     pub(crate) faults: Vec<(Micros, Fault)>,
     pub(crate) moves: Vec<Micros>,
+    /// The platform's timing profile; [`Fault::SetTiming`] changes it.
+    pub(crate) timing: TimingProfile,
+    /// The liveness bound under the most patient profile of the run.
+    pub(crate) bound: Micros,
     /// No new fault starts after this time.
     pub(crate) faults_end: Micros,
     /// A data center stays down for longer than the liveness bound.
@@ -81,12 +95,28 @@ impl Plan {
     pub fn new(rng: &mut ChaCha8Rng, options: &Options, units: usize) -> Self {
         let scenario = options.scenario;
         let begin = rng.random_range(3 * SECOND..8 * SECOND);
-        let calm = begin + rng.random_range(10 * SECOND..30 * SECOND);
+        let mut calm = begin + rng.random_range(10 * SECOND..30 * SECOND);
         let mut faults = draw_faults(rng, options, units, begin..calm);
+
+        // A patient run covers more virtual time, so there are fewer of them.
+        let is_patient = rng.random_bool(if scenario.only_stalls() { 0.5 } else { 0.15 });
+        let timing = if is_patient { TimingProfile::Patient } else { TimingProfile::Fast };
+        let bound = bound(&options.timing(timing));
+        if scenario.only_stalls() {
+            (faults, calm) = draw_stalls(rng, scenario, &Timing::of(timing));
+        }
+        if is_patient && scenario != Scenario::Busy {
+            for profile in
+                [TimingProfile::Fast, TimingProfile::Patient].into_iter().take(rng.random_range(0..=2))
+            {
+                faults.push((rng.random_range(begin..calm), Fault::SetTiming(profile)));
+            }
+        }
+
         let absence = scenario.has_faults() && rng.random_bool(ABSENCE);
         let mut heal = calm;
         if absence {
-            heal += FAULT_MAX + bound(&options.timing()) + rng.random_range(SECOND..8 * SECOND);
+            heal += FAULT_MAX + bound + rng.random_range(SECOND..8 * SECOND);
             let time = rng.random_range(begin..calm);
             faults.push((time, draw_absence(rng, scenario, heal - time)));
         }
@@ -99,7 +129,8 @@ impl Plan {
             }
         }
         faults.sort_by_key(|(time, _)| *time);
-        let moves = if scenario == Scenario::Calm { 0 } else { rng.random_range(0..=6) };
+        let moves =
+            if matches!(scenario, Scenario::Calm | Scenario::Busy) { 0 } else { rng.random_range(0..=6) };
         let lossy = scenario.cuts() && rng.random_bool(0.5);
         let noise = if lossy {
             (rng.random_range(0.0..0.2), rng.random_range(0.0..0.1), rng.random_range(0.0..0.03))
@@ -108,6 +139,8 @@ impl Plan {
         };
         Self {
             faults,
+            timing,
+            bound,
             faults_end: calm,
             absence,
             moves: (0..moves).map(|_| rng.random_range(begin..heal)).collect(),
@@ -140,6 +173,40 @@ fn draw_faults(
         faults.push((time, draw(rng, options, units)));
     }
     faults
+}
+
+/// Draws stalls, and returns them with the time by which all have ended.
+fn draw_stalls(rng: &mut ChaCha8Rng, scenario: Scenario, timing: &Timing) -> (Vec<(Micros, Fault)>, Micros) {
+    let is_tolerable = scenario == Scenario::Busy;
+    let mut faults = Vec::new();
+    let mut time = rng.random_range(5 * SECOND..8 * SECOND);
+    let mut end = time;
+    for _ in 0..rng.random_range(2..=4) {
+        let kind = rng.random_range(0..5);
+        let limit = match kind {
+            0 if is_tolerable => DISK_STALL_MAX,
+            _ if is_tolerable => timing.stall_ms_max() * MS,
+            _ if rng.random_bool(0.3) => STALL_MAX,
+            _ => FAULT_MAX,
+        };
+        let duration = rng.random_range(SECOND..=limit);
+        let dc = rng.random_range(0..DC_COUNT);
+        faults.push((
+            time,
+            match kind {
+                0 => Fault::Stall(dc, duration),
+                1 => Fault::Freeze(Proc::Agent(dc), duration),
+                2 => Fault::Freeze(Proc::Control, duration),
+                3 => Fault::Pause(dc, duration),
+                _ => Fault::PauseAll(duration),
+            },
+        ));
+
+        // Stalls add up unless a renewal succeeds between them.
+        end = end.max(time + duration + 3 * timing.renew_ms * MS);
+        time = if is_tolerable { end } else { rng.random_range(time..end) };
+    }
+    (faults, end)
 }
 
 /// Takes a data center down by power loss, pause or isolation.
@@ -187,7 +254,7 @@ fn draw(rng: &mut ChaCha8Rng, options: &Options, units: usize) -> Fault {
             4 if scenario.crashes() => Fault::Pause(rng.random_range(0..DC_COUNT), duration),
             5 if scenario.crashes() => Fault::PowerOff(rng.random_range(0..DC_COUNT), duration),
             6..=8 if scenario.cuts() => Fault::Cut(random_cut(rng), duration),
-            9 if scenario.crashes() => Fault::Stall(rng.random_range(0..DC_COUNT), duration.min(8 * SECOND)),
+            9 if scenario.crashes() => Fault::Stall(rng.random_range(0..DC_COUNT), duration),
             10 => Fault::Cancel(random_replica(rng, units)),
             11 => Fault::LoseSlot(random_replica(rng, units)),
             _ => continue,

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use dujiang_api::Epoch;
+use dujiang_api::platform::TimingProfile;
 use dujiang_api::report::ReplicaReport;
 use dujiang_api::unit::{SyncSet, Unit};
-use dujiang_unit::Timing;
 use dujiang_unit::agent::Action;
 use dujiang_unit::lease::{HeldLease, Promises};
 
@@ -84,12 +84,7 @@ pub struct Replica {
 }
 
 impl Replica {
-    pub(crate) fn new(
-        state: (Epoch, Option<Epoch>),
-        written: VecDeque<Unit>,
-        now_ms: u64,
-        timing: &Timing,
-    ) -> Self {
+    pub(crate) fn new(state: (Epoch, Option<Epoch>), written: VecDeque<Unit>, now_ms: u64) -> Self {
         Self {
             epoch_seen: state.0,
             primary_epoch: state.1,
@@ -97,7 +92,7 @@ impl Replica {
             startup_record: None,
             record: None,
             lease: None,
-            promises: Promises::after_start(now_ms, timing),
+            promises: Promises::after_start(now_ms),
             persisting: false,
             promoting: None,
             busy: None,
@@ -111,6 +106,11 @@ impl Replica {
             pretends_detached: false,
             round: None,
         }
+    }
+
+    /// The timing profile as far as the agent knows it.
+    pub(crate) fn timing(&self) -> TimingProfile {
+        self.record.as_ref().map(|unit| unit.status.timing).unwrap_or_default()
     }
 
     /// The record on which promises are based.
@@ -138,8 +138,8 @@ pub struct Agent {
 
 impl Agent {
     /// An agent that was never started.
-    pub fn new(units: usize, timing: &Timing) -> Self {
-        let replica = Replica::new((Epoch(0), None), VecDeque::new(), 0, timing);
+    pub fn new(units: usize) -> Self {
+        let replica = Replica::new((Epoch(0), None), VecDeque::new(), 0);
         Self {
             session: 0,
             sequence: 0,

@@ -99,3 +99,13 @@ fn detects_election_waiting_for_all() {
 fn detects_missing_detach() {
     assert_detected_during_outage(InjectedBug::DetachIfReached, Scenario::Partitions);
 }
+
+#[test]
+fn detects_prematurely_shortened_lease() {
+    assert_detected(InjectedBug::ShortenAtOnce, Scenario::Stalls, SINGLE_PRIMARY);
+}
+
+#[test]
+fn detects_failover_after_short_disk_stall() {
+    assert_detected(InjectedBug::ImpatientProbe, Scenario::Busy, &[liveness::STALL_RULE]);
+}

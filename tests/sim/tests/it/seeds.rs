@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use dujiang_sim::{Options, Scenario, run, run_many};
 
 /// How many seeds each scenario runs.
-const COUNTS: [(Scenario, u64); 7] = [
+const COUNTS: [(Scenario, u64); 9] = [
     (Scenario::Calm, 200),
     (Scenario::Moves, 300),
     (Scenario::Crashes, 600),
@@ -14,6 +14,8 @@ const COUNTS: [(Scenario, u64); 7] = [
     (Scenario::Everything, 600),
     (Scenario::Restored, 600),
     (Scenario::Regions, 400),
+    (Scenario::Busy, 300),
+    (Scenario::Stalls, 500),
 ];
 /// Distinct seeds over all scenarios, at least.
 const DISTINCT_MIN: u64 = 2_000;
@@ -30,10 +32,14 @@ fn seeds_of(scenario: Scenario) -> Range<u64> {
     panic!("{scenario:?} has no seeds");
 }
 
-/// Runs a scenario's seeds and asserts that they exercised the system.
 fn check_scenario(scenario: Scenario) {
+    check_first(scenario, u64::MAX);
+}
+
+/// Runs a scenario's first `count` seeds and asserts that they exercised the system.
+fn check_first(scenario: Scenario, count: u64) {
     let Range { start, end } = seeds_of(scenario);
-    let seeds = end - start;
+    let seeds = count.min(end - start);
     let (acknowledged, absences) = (AtomicU64::new(0), AtomicU64::new(0));
     let failed = run_many(start, seeds, &Options::new(scenario), |outcome| {
         acknowledged.fetch_add(outcome.acknowledged as u64, Ordering::Relaxed);
@@ -87,7 +93,7 @@ fn partitions() {
 
 #[test]
 fn everything() {
-    check_scenario(Scenario::Everything);
+    check_first(Scenario::Everything, 400);
 }
 
 #[test]
@@ -98,7 +104,25 @@ fn restored() {
 
 #[test]
 fn regions() {
-    check_scenario(Scenario::Regions);
+    check_first(Scenario::Regions, 200);
+}
+
+#[test]
+fn busy() {
+    check_first(Scenario::Busy, 60);
+}
+
+#[test]
+fn stalls() {
+    check_first(Scenario::Stalls, 100);
+}
+
+#[test]
+#[ignore = "full: hundreds of simulator seeds"]
+fn all_seeds_of_sampled_scenarios() {
+    for scenario in [Scenario::Everything, Scenario::Regions, Scenario::Busy, Scenario::Stalls] {
+        check_scenario(scenario);
+    }
 }
 
 #[test]

@@ -90,12 +90,12 @@ async fn grant(
     }
     cell.follow(watched);
     // Recheck after the store read: the next leader does not account for leases granted after this term.
-    let is_leader = app.leader.term() == term;
-    if !is_leader || !cell.grant(dc, epoch, app.now_ms()) {
+    if app.leader.term() != term {
         return Ok(None);
     }
+    let Some(lease_ms) = cell.grant(dc, epoch, app.now_ms()) else { return Ok(None) };
     app.metrics.leases_granted.inc();
-    Ok(Some((unit, Lease { epoch, ttl_ms: app.leader.lease_ms(dc, app.timing.lease_ms) })))
+    Ok(Some((unit, Lease { epoch, ttl_ms: app.leader.lease_ms(dc, lease_ms) })))
 }
 
 /// Streams data centers, hosts, applications and units like `/v1/watch`, but status changes only for the host's own units.

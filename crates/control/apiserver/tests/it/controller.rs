@@ -3,14 +3,17 @@
 use std::time::{Duration, Instant};
 
 use dujiang_api::operation::{Failover, Operation, OperationState};
+use dujiang_api::protocol::AgentReply;
 use dujiang_api::status::Status;
 use dujiang_api::unit::Phase;
 use dujiang_api::{Code, Epoch, UnitId};
+use dujiang_service::lease_thread;
+use dujiang_unit::Timing;
 use reqwest::Method;
 use serde_json::json;
 
 use crate::fleet::{Fleet, UNIT, dc, operation, operations, request_move, serving};
-use crate::server::{DEADLINE, TestServer, problem, timing};
+use crate::server::{DEADLINE, TestServer, client_as, problem};
 
 fn names(operation: &Operation) -> Vec<&str> {
     operation.status.events.iter().map(|step| step.name.as_str()).collect()
@@ -47,7 +50,7 @@ async fn unit_initializes_serves_and_moves() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn move_aborts_if_requests_do_not_drain() {
-    let server = TestServer::with_platform().await;
+    let server = TestServer::with_fast_platform().await;
     let mut fleet = serving(&server).await;
     fleet.in_flight = 3;
     let name = request_move(&server, "c").await;
@@ -65,13 +68,13 @@ async fn move_aborts_if_requests_do_not_drain() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failover_waits_for_lease_expiry() {
-    let server = TestServer::with_platform().await;
+    let server = TestServer::with_fast_platform().await;
     let mut fleet = serving(&server).await;
     fleet.alive.remove(&dc("a"));
     let leased_at = fleet.leased_at.unwrap();
     let unit = fleet.until(&server, "failed over", |u| u.status.home != dc("a")).await;
     // This lower bound is a safety property: no promotion happens during the lease.
-    assert!(leased_at.elapsed() > Duration::from_millis(timing().lease_ms), "{:?}", leased_at.elapsed());
+    assert!(leased_at.elapsed() > Duration::from_millis(Timing::FAST.lease_ms), "{:?}", leased_at.elapsed());
     assert_eq!(unit.status.epoch, Epoch(2));
     let unit = fleet.until_served(&server).await;
     assert!(fleet.leases.contains_key(&unit.status.home));
@@ -102,7 +105,7 @@ async fn stopped_primary_fails_over_immediately() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn forced_promotion_needs_approval() {
-    let server = TestServer::with_platform().await;
+    let server = TestServer::with_fast_platform().await;
     let mut fleet = serving(&server).await;
     // The requester comes from the certificate, not from the body.
     let send = async |to: &str, by: &str| {
@@ -290,7 +293,7 @@ async fn move_survives_periodic_crashes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn failover_resumes_after_crash() {
-    let mut server = TestServer::with_platform().await;
+    let mut server = TestServer::with_fast_platform().await;
     let mut fleet = serving(&server).await;
     fleet.alive.remove(&dc("a"));
     for phase in ["electing", "promoting"] {
@@ -316,7 +319,7 @@ async fn failover_resumes_after_crash() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restart_waits_one_lease_before_electing() {
-    let mut server = TestServer::with_platform().await;
+    let mut server = TestServer::with_fast_platform().await;
     let mut fleet = serving(&server).await;
     server.kill();
     // The home fails during the outage, possibly just after a lease was granted.
@@ -324,5 +327,22 @@ async fn restart_waits_one_lease_before_electing() {
     let started = Instant::now();
     server.restart().await;
     fleet.until(&server, "electing", |u| u.status.epoch > Epoch(1)).await;
-    assert!(started.elapsed() > Duration::from_millis(timing().lease_ms), "{:?}", started.elapsed());
+    assert!(started.elapsed() > Duration::from_millis(Timing::FAST.lease_ms), "{:?}", started.elapsed());
+}
+
+#[tokio::test]
+async fn grants_lease_while_all_other_work_is_blocked() {
+    let server = TestServer::with_platform().await;
+    let report = serving(&server).await.report_of(&dc("a"));
+    let request = client_as(&server.ca, "dc/a/agent").post(server.url("/v1/agents/a/report")).json(&report);
+
+    let (sender, receiver) = std::sync::mpsc::channel();
+    lease_thread::handle().spawn(async move {
+        let reply: AgentReply = request.send().await.unwrap().json().await.unwrap();
+        sender.send(reply).unwrap();
+    });
+
+    // Blocks the only thread of the server's controllers and other handlers.
+    let reply = receiver.recv_timeout(DEADLINE).unwrap();
+    assert_eq!(reply.leases[&UnitId::new(UNIT).unwrap()].ttl_ms, 10_000);
 }

@@ -70,7 +70,7 @@ async fn submit_ok(server: &TestServer, body: &Value) -> Report {
 
 #[tokio::test]
 async fn move_and_failover_are_chained() {
-    let server = TestServer::with_platform().await;
+    let server = TestServer::with_fast_platform().await;
     let mut fleet = serving(&server).await;
     request_move(&server, "b").await;
     fleet.until(&server, "moved", |unit| unit.status.home == dc("b")).await;
@@ -151,7 +151,7 @@ async fn failed_drill_sets_metric() {
 
 #[tokio::test]
 async fn drill_inherits_rules_and_approvals() {
-    let server = TestServer::with_platform().await;
+    let server = TestServer::with_fast_platform().await;
     let mut fleet = serving(&server).await;
     // With two data centers lost, b needs a forced promotion.
     fleet.alive = [dc("b")].into();

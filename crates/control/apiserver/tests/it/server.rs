@@ -7,7 +7,7 @@ use std::sync::{Arc, LazyLock, Mutex};
 use std::time::{Duration, Instant};
 
 use dujiang_api::Problem;
-use dujiang_api::platform::Application;
+use dujiang_api::platform::{Application, TimingProfile};
 use dujiang_api::protocol::Secret;
 use dujiang_apiserver::{Extensions, Server, Trust};
 use dujiang_delivery::ArtifactStore;
@@ -16,7 +16,6 @@ use dujiang_failover::Signing;
 use dujiang_pki::testing::TestCa;
 use dujiang_pki::{AllowedPeers, Connector, EngineIdentity, ReleaseKey, Role, http_client};
 use dujiang_store::Store;
-use dujiang_unit::Timing;
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use serde_json::{Value, json};
 use tokio::net::TcpStream;
@@ -30,22 +29,6 @@ pub(crate) const DEADLINE: Duration = Duration::from_secs(60);
 const ANY_PORT: &str = "127.0.0.1:0";
 
 static ENGINE_IDENTITY: LazyLock<EngineIdentity> = LazyLock::new(|| EngineIdentity::generate().unwrap());
-
-/// Short timeouts. Reports stay fresh long enough for a busy machine, but expire before a lease.
-pub(crate) fn timing() -> Timing {
-    Timing {
-        lease_ms: 2_000,
-        renew_ms: 100,
-        margin_ms: 200,
-        fresh_ms: 1_500,
-        drain_ms_max: 5_000,
-        seal_ms_max: 8_000,
-        promote_ms_max: 8_000,
-        home_grace_ms: 500,
-        member_lost_ms: 1_000,
-        ..Timing::default()
-    }
-}
 
 fn signing() -> Signing {
     Signing { key: Signer::generate(SignatureAlgorithm::Ed25519), platform: "test".to_owned() }
@@ -111,9 +94,22 @@ impl TestServer {
         server
     }
 
+    /// Like [`Self::with_platform`], for a test that waits for a lease or another timeout to expire.
+    pub(crate) async fn with_fast_platform() -> Self {
+        let server = Self::start().await;
+        server.make_platform_with(TimingProfile::Fast).await;
+        server
+    }
+
     pub(crate) async fn make_platform(&self) {
+        self.make_platform_with(TimingProfile::Patient).await;
+    }
+
+    async fn make_platform_with(&self, timing: TimingProfile) {
         for (name, number) in [("a", 11), ("b", 12), ("c", 13)] {
-            self.put(&format!("/v1/datacenters/{name}"), &data_center(number)).await;
+            let mut data_center = data_center(number);
+            data_center["spec"]["timing"] = json!(timing);
+            self.put(&format!("/v1/datacenters/{name}"), &data_center).await;
             self.put(&format!("/v1/hosts/{name}"), &host(name, &format!("127.0.{number}.1"), true)).await;
         }
         self.put("/v1/applications/shop", &application()).await;
@@ -188,7 +184,7 @@ impl TestServer {
             oidc_file: self.oidc_file.clone(),
             access_file: self.access_file.clone(),
         };
-        let started = Server::start(store, name.to_owned(), listen, timing(), trust, extensions).await;
+        let started = Server::start(store.clone(), store, name.to_owned(), listen, trust, extensions).await;
         self.control = Some(started.unwrap());
     }
 
@@ -349,7 +345,7 @@ pub(crate) async fn problem(response: Response) -> Problem {
 }
 
 pub(crate) fn data_center(number: u8) -> Value {
-    json!({"spec": {"region": "r", "network": format!("127.0.{number}.0/24"),
+    json!({"spec": {"region": "r", "timing": "patient", "network": format!("127.0.{number}.0/24"),
         "gateway": {"port": 8080, "threads": 1}}})
 }
 

@@ -59,7 +59,10 @@ struct Case {
 impl Case {
     /// Establishes a workflow's preconditions and returns an approved operation.
     async fn new(kind: &str) -> (Self, Operation) {
-        let server = TestServer::with_platform().await;
+        let server = match kind {
+            "failover" | "force-promote" | "suspend-sync" => TestServer::with_fast_platform().await,
+            _ => TestServer::with_platform().await,
+        };
         let (mut fleet, app, now) = (serving(&server).await, server.app(), Timestamp::now());
         let home = (UNIT_KEY, "/status/home");
         let (params, effect) = match kind {
@@ -72,7 +75,7 @@ impl Case {
             "force-promote" => {
                 fleet.alive = [dc("b")].into();
                 let is_stale = |name| {
-                    app.age_ms(app.observed().agents[&HostId::from(&dc(name))].at) > app.timing.fresh_ms
+                    app.age_ms(app.observed().agents[&HostId::from(&dc(name))].at) > app.timing().fresh_ms
                 };
                 fleet.until(&server, "unreachable", |_| is_stale("a") && is_stale("c")).await;
                 (json!({"unit": UNIT, "to": "b"}), home)

@@ -418,7 +418,7 @@ impl Attempt<'_> {
 
     async fn drain(&mut self) -> ApiResult<Progress> {
         let app = &self.ctx.app;
-        let deadline = Instant::now() + Duration::from_millis(app.timing.drain_ms_max);
+        let deadline = Instant::now() + Duration::from_millis(app.timing().drain_ms_max);
         loop {
             let waiting = undrained_gateways(&ObservedState::of(app, &self.source).view(&self.source, None));
             if waiting.is_empty() {

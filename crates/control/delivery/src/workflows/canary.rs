@@ -53,7 +53,7 @@ pub(super) fn has_current_routes(app: &App) -> bool {
     observed
         .gateways
         .values()
-        .all(|it| it.report.table >= version || app.age_ms(it.at) > app.timing.gateway_alive_ms())
+        .all(|it| it.report.table >= version || app.age_ms(it.at) > app.timing().gateway_alive_ms())
 }
 
 /// The application's canary, if it runs this release.

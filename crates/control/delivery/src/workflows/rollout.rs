@@ -160,7 +160,7 @@ fn is_last_healthy_copy(app: &App, application: &Application) -> bool {
     let mut instances = observed
         .agents
         .values()
-        .filter(|it| app.age_ms(it.at) <= app.timing.fresh_ms)
+        .filter(|it| app.age_ms(it.at) <= app.timing().fresh_ms)
         .flat_map(|it| &it.report.instances);
     !instances.any(|(name, it)| {
         name.rsplit_once('-').is_some_and(|(of, _)| of == application.name())

@@ -6,7 +6,7 @@ use jiff::Timestamp;
 
 use crate::backup::BackupRepositorySpec;
 use crate::host::HostSpec;
-use crate::platform::{ApplicationSpec, DataCenterSpec};
+use crate::platform::{ApplicationSpec, DataCenterSpec, TimingProfile};
 use crate::unit::{
     BUFFERS_MB_MIN, Claim, Durability, FailureDomain, Phase, SyncSet, Unit, UnitSpec, UnitStatus,
 };
@@ -50,6 +50,7 @@ impl Kind for UnitSpec {
             epoch: Epoch(1),
             home: self.home.clone(),
             phase: Phase::Initializing,
+            timing: TimingProfile::default(),
             claims: vec![Claim { epoch: Epoch(1), primary: self.home.clone(), set }],
             placement: BTreeMap::new(),
             unproven_epoch: None,

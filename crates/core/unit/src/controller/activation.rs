@@ -48,6 +48,7 @@ pub fn activate(unit: &Unit, copy: &str, dc: &DcId, timeline: u32, now: Timestam
     UnitStatus {
         epoch,
         home: dc.clone(),
+        timing: unit.status.timing,
         placement: unit.status.placement.clone(),
         version: unit.status.version.clone(),
         ownership: unit.status.ownership.clone(),

@@ -17,6 +17,8 @@ use crate::safety::{Rejection, Rule, flapping, may_take_over, reject};
 use crate::view::{ControllerState, View, surely_not_primary};
 
 const NO_CANDIDATE: &str = "no other replica is reachable";
+/// Replication lag that is only WAL in transit, which still arrives if the primary is lost.
+const IN_TRANSIT_BYTES_MAX: u64 = 64 << 10;
 
 /// Checks that `to` may be force-promoted. `Ok` explains why automatic failover is impossible.
 pub fn check_force_promote(view: &View, to: &DcId) -> Result<String, Rejection> {
@@ -105,7 +107,31 @@ pub fn automatic_target(view: &View) -> Result<DcId, Rejection> {
     let complete = complete_now(view).map_err(|missing| reject(Rule::NothingLost, missing.to_string()))?;
     let blocker = complete.iter().find_map(|dc| may_take_over(view, dc).err());
     let fit = complete.into_iter().filter(|dc| may_take_over(view, dc).is_ok());
-    longest(view, fit).ok_or_else(|| blocker.unwrap_or_else(|| reject(Rule::NothingLost, NO_CANDIDATE)))
+    let most_advanced = longest(view, fit)
+        .ok_or_else(|| blocker.unwrap_or_else(|| reject(Rule::NothingLost, NO_CANDIDATE)))?;
+    if view.unit.status.is_in_home_region(&most_advanced) {
+        return Ok(most_advanced);
+    }
+
+    // Standbys report at different moments, so the last to report seems to be ahead. The primary sees them all at once.
+    let is_caught_up = |dc: &&DcId| {
+        let standby = view.home_standbys().and_then(|standbys| standbys.get(*dc));
+        standby.is_some_and(|standby| standby.streaming && standby.lag_bytes <= IN_TRANSIT_BYTES_MAX)
+    };
+    Ok(followers_in_home_region(view).find(is_caught_up).cloned().unwrap_or(most_advanced))
+}
+
+/// The standbys in the home's region that still follow it, and are fit to take over.
+fn followers_in_home_region<'a>(view: &'a View<'a>) -> impl Iterator<Item = &'a DcId> {
+    view.others().filter(move |dc| {
+        view.unit.status.is_in_home_region(dc)
+            && view.fresh(dc).is_some_and(|report| is_following(report) && report.health.damage.is_none())
+            && may_take_over(view, dc).is_ok()
+    })
+}
+
+fn is_following(report: &ReplicaReport) -> bool {
+    matches!(report.state, ReplicaState::Following { .. })
 }
 
 /// The standbys that would be proven complete if they detached at their current positions.
@@ -123,11 +149,11 @@ fn complete_now(view: &View) -> Result<BTreeSet<DcId>, Unproven> {
     complete(&view.unit.status.claims, &fresh)
 }
 
-/// The replica with the highest WAL position.
+/// The replica with the highest WAL position, preferably in the home's region.
 fn longest(view: &View, among: impl DoubleEndedIterator<Item = DcId>) -> Option<DcId> {
     let position = |dc: &DcId| view.fresh(dc).and_then(|report| report.position).unwrap_or_default();
     // max_by_key takes the last of equals; reversed, the first by name.
-    among.rev().max_by_key(position)
+    among.rev().max_by_key(|dc| (position(dc), view.unit.status.is_in_home_region(dc)))
 }
 
 /// Serving or holding → electing, if the primary has stopped, or its lease has expired and failover is
@@ -158,7 +184,7 @@ pub(super) fn lost_home(view: &View, memory: &ControllerState) -> Option<Decisio
     let flap_verdict = if status.forced.is_some() {
         Rule::Flapping.not_evaluated("the promotion is forced")
     } else {
-        match flapping(view) {
+        match flapping(view, memory) {
             Ok(seen) => Rule::Flapping.allows(seen),
             Err(rejection) => return Some(keep(rejection.to_string())),
         }
@@ -204,7 +230,10 @@ pub(super) fn elect(view: &View, memory: &ControllerState) -> Decision {
     let Some(fenced) = view.fenced(memory) else {
         return blocked(Rule::OneHome, format!("the lease of {home} may not have expired yet"));
     };
-    let one_home = Rule::OneHome.allows(format!("{home} can no longer acknowledge commits: {fenced}"));
+    let one_home = Rule::OneHome.allows(format!(
+        "{home} can no longer acknowledge commits: {fenced} (timing profile {})",
+        status.timing
+    ));
     let detached = view.detached();
     let reachable: BTreeSet<DcId> =
         view.unit.spec.replicas.iter().filter(|dc| view.fresh(dc).is_some()).cloned().collect();
@@ -224,12 +253,10 @@ pub(super) fn elect(view: &View, memory: &ControllerState) -> Decision {
         (Err(missing), _) => return blocked(Rule::NothingLost, missing.to_string()),
     };
     let waited_ms = view.now_ms.saturating_sub(memory.phase_since_ms);
-    let home_returns = memory.home_stopped_cleanly && view.fresh(home).is_some();
-    if candidate != *home && home_returns && waited_ms < view.timing.home_grace_ms {
-        return keep(format!("{home} shut down cleanly; waiting for it to restart"));
+    if let Some(reason) = awaited_replica(view, memory, &candidate, waited_ms) {
+        return keep(reason);
     }
     // The standbys' final positions reveal whether the home has lost the end of its WAL.
-    let is_following = |report: &ReplicaReport| matches!(report.state, ReplicaState::Following { .. });
     if candidate == *home
         && waited_ms < view.timing.fresh_ms
         && view.others().filter_map(|dc| view.fresh(dc)).any(is_following)
@@ -262,6 +289,35 @@ pub(super) fn elect(view: &View, memory: &ControllerState) -> Decision {
     promote(view, &candidate, reason, Proof::Complete, rules)
 }
 
+/// Why the election briefly waits for a replica that it would prefer to `candidate`, if it does.
+fn awaited_replica(
+    view: &View,
+    memory: &ControllerState,
+    candidate: &DcId,
+    waited_ms: u64,
+) -> Option<String> {
+    let status = &view.unit.status;
+    let home = &status.home;
+    if candidate == home {
+        return None;
+    }
+
+    if let Some(report) = view.fresh(home).filter(|_| waited_ms < view.timing.home_grace_ms) {
+        if memory.home_stopped_cleanly {
+            return Some(format!("{home} shut down cleanly; waiting for it to restart"));
+        }
+        // Behind a one-way partition, a home reports but never learns of the election.
+        let takes_part = report.epoch_seen == status.epoch || waited_ms < 2 * view.timing.renew_ms;
+        if memory.home_stalled && takes_part && report.error.is_none() {
+            return Some(format!("{home} stalled until its lease expired; waiting for it to restart"));
+        }
+    }
+
+    let nearer = followers_in_home_region(view).next()?;
+    (!status.is_in_home_region(candidate) && waited_ms < view.timing.renew_ms)
+        .then(|| format!("waiting for the final WAL position of {nearer}, which is in the region of {home}"))
+}
+
 /// True if all other replicas are restarting (see [`crate::restart`]) and the home is not known to have lost its data.
 fn is_restarting(view: &View) -> bool {
     let observed = |dc| view.fresh(dc).filter(|report| report.revision > Revision(0));
@@ -284,7 +340,8 @@ fn healthiest_winner(
     });
     let mut running = undamaged.clone();
     running.retain(|dc| dc == home || view.fresh(dc).is_some_and(|report| !report.health.restarting));
-    let among = |candidates| winner(&claims, detached, candidates, home);
+    let among =
+        |candidates| winner(&claims, detached, candidates, home, |dc| view.unit.status.is_in_home_region(dc));
     Ok(among(&running)?.or(among(&undamaged)?).or(among(candidates)?))
 }
 

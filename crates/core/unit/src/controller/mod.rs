@@ -16,7 +16,7 @@ mod suspension;
 mod sync_set;
 mod unverified;
 
-use dujiang_api::unit::Phase;
+use dujiang_api::unit::{Phase, UnitStatus};
 
 pub use crate::view::{ControllerState, Observation, View};
 pub use activation::{activate, check_activation};
@@ -30,7 +30,7 @@ pub use standby_restart::check_standby_restart;
 pub use suspension::{check_suspend_sync, suspend_sync};
 
 use crate::durability::set_replication_condition;
-use change::keep;
+use change::{change_within_phase, keep};
 use failover::{cancel_forced_promotion, elect, failed_promotion, lost_home, primary_terminated};
 use moves::{begin_move, hold, seal};
 use promotion::start_serving;
@@ -52,7 +52,9 @@ fn transition(view: &View, memory: &ControllerState) -> Decision {
     if status.epoch == UNKNOWN_EPOCH {
         return recover_epoch(view);
     }
-    if let Some(decision) = detect_stale_record(view).or_else(|| unverified::track(view)) {
+    if let Some(decision) =
+        detect_stale_record(view).or_else(|| unverified::track(view)).or_else(|| lengthen_lease(view))
+    {
         return decision;
     }
     match &status.phase {
@@ -80,4 +82,13 @@ fn transition(view: &View, memory: &ControllerState) -> Decision {
             .or_else(|| failed_promotion(view, memory))
             .unwrap_or_else(|| keep(format!("{} is being promoted (from {from})", status.home))),
     }
+}
+
+/// Adopts a more patient timing profile. That is safe in any phase, because elections then wait longer than any lease
+/// granted so far. The opposite change is left to the next promotion.
+fn lengthen_lease(view: &View) -> Option<Decision> {
+    let status = &view.unit.status;
+    let timing = view.context.timing;
+    (timing > status.timing)
+        .then(|| change_within_phase(UnitStatus { timing, ..status.clone() }, status.reason.clone()))
 }

@@ -158,7 +158,9 @@ pub(super) fn seal(view: &View, memory: &ControllerState, to: &DcId) -> Decision
     });
     if caught_up {
         let reason = format!("{to} has replayed the last record of {home} (at {sealed})");
-        let one_home = Rule::OneHome.allows(format!("{home} was sealed and ended at {sealed}"));
+        let timing = view.unit.status.timing;
+        let one_home = Rule::OneHome
+            .allows(format!("{home} was sealed and ended at {sealed} (timing profile {timing})"));
         let rules = vec![one_home, Rule::NothingLost.allows(reason.as_str())];
         return promote(view, to, reason, Proof::Complete, rules);
     }

@@ -73,6 +73,8 @@ pub(super) fn promote(
         home: to.clone(),
         phase,
         claims,
+        // The former primary has stopped, so no longer lease is in use.
+        timing: view.context.timing,
         forced: None,
         last_failover,
         unverified,

@@ -11,6 +11,7 @@
 //! acknowledged since the backup is lost, unless an operator forces a promotion before all replicas report.
 
 use dujiang_api::operation::{Failover, OperationState};
+use dujiang_api::platform::TimingProfile;
 use dujiang_api::report::{DataState, ReplicaReport, ReplicaState};
 use dujiang_api::unit::{Claim, Phase, SyncSet, Unit, UnitSpec, UnitStatus};
 use dujiang_api::{DcId, Epoch, Kind as _, OperationId, UnitId};
@@ -30,6 +31,8 @@ pub fn mark_stale(spec: &UnitSpec, status: &UnitStatus, reason: String, wall: Ti
         epoch: UNKNOWN_EPOCH,
         home: status.home.clone(),
         phase: Phase::Electing,
+        // A lease may have been granted under any profile since the record was written.
+        timing: TimingProfile::MAX,
         claims: vec![any_replica_claim(spec, recorded_epoch, status.home.clone())],
         placement: status.placement.clone(),
         unproven_epoch: status.unproven_epoch,

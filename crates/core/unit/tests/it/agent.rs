@@ -103,13 +103,7 @@ struct Input {
 impl Input {
     fn new(at: &'static str, unit: Unit, local: LocalState) -> Self {
         let lease = HeldLease { epoch: unit.status.epoch, until_ms: NOW_MS + 1_000 };
-        Self {
-            at,
-            unit: Some(unit),
-            local,
-            lease: Some(lease),
-            promises: Promises::after_start(0, &Timing::default()),
-        }
+        Self { at, unit: Some(unit), local, lease: Some(lease), promises: Promises::after_start(0) }
     }
 
     fn lease(mut self, lease: Option<(u64, u64)>) -> Self {
@@ -118,7 +112,7 @@ impl Input {
     }
 
     fn promised(mut self) -> Self {
-        self.promises = Promises::after_start(NOW_MS, &Timing::default());
+        self.promises = Promises::after_start(NOW_MS);
         self
     }
 
@@ -257,7 +251,7 @@ fn reports_only_verified_state() {
 
 #[test]
 fn promise_includes_margin() {
-    let timing = Timing::default();
+    let timing = Timing::FAST;
     let record = unit(2, "a", Phase::Serving);
     let request = |epoch, ttl_ms| PromiseRequest {
         unit: UnitId::new("unit-1").unwrap(),
@@ -265,7 +259,7 @@ fn promise_includes_margin() {
         dc: dc("a"),
         ttl_ms,
     };
-    let mut promises = Promises::after_start(0, &timing);
+    let mut promises = Promises::after_start(0);
     for (case, unit, request) in [
         ("unknown unit", None, request(2, 100)),
         ("another epoch", Some(&record), request(1, 100)),
@@ -273,9 +267,9 @@ fn promise_includes_margin() {
         ("no longer at home there", Some(&unit(2, "b", Phase::Serving)), request(2, 100)),
         ("an election", Some(&unit(2, "a", Phase::Electing)), request(2, 100)),
     ] {
-        assert!(!promises.request(unit, &request, &timing, NOW_MS).granted, "{case}");
+        assert!(!promises.request(unit, &request, NOW_MS).granted, "{case}");
         assert_eq!(promises.remaining_ms(NOW_MS), 0, "{case}");
     }
-    assert!(promises.request(Some(&record), &request(2, timing.lease_ms), &timing, NOW_MS).granted);
+    assert!(promises.request(Some(&record), &request(2, timing.lease_ms), NOW_MS).granted);
     assert_eq!(promises.remaining_ms(NOW_MS), timing.lease_ms + timing.margin_ms);
 }

@@ -103,7 +103,7 @@ impl ReplicaTask {
         if !actions::may_observe(&action) {
             cancel(&mut self.enforcing).await;
         }
-        let until_ms = self.lease.map_or(0, |lease| lease.until_ms);
+        let until_ms = self.handle.lease().map_or(0, |lease| lease.until_ms);
         let mut renamed = action.clone();
         if let (Action::SetSync { set } | Action::Promote { set, .. }, Some(unit)) = (&mut renamed, &unit) {
             *set = member_names::to_hosts(set, &unit.status);
@@ -185,7 +185,7 @@ impl ReplicaTask {
                 self.transition_until = Instant::now() + TRANSITION_WINDOW;
                 if matches!(running.action, Action::Promote { .. }) {
                     // The promotion wrote the fence, which counts as a successful write probe.
-                    self.healthy_until_ms = boottime_ms() + self.context.timing.fresh_ms;
+                    self.healthy_until_ms = boottime_ms() + self.replica.timing().probe_ms_max;
                 }
                 match (running.action, outcome) {
                     (_, ActionOutcome::Followed(compatibility)) => self.set_compatibility(compatibility),

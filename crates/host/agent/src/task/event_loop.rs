@@ -12,7 +12,6 @@ use dujiang_postgres::{PostgresError, Replica, Settings, backup, test_promotion}
 use dujiang_service::clock::boottime_ms;
 use dujiang_unit::agent::{self, Process};
 use dujiang_unit::lease::HeldLease;
-use tokio::sync::mpsc;
 use tokio::task::{JoinError, JoinHandle};
 use tokio::time::{Instant, sleep, sleep_until};
 
@@ -33,10 +32,9 @@ pub(crate) fn spawn(
     missing: Option<PostgresError>,
     context: TaskContext,
 ) -> (Arc<ReplicaHandle>, JoinHandle<()>) {
-    let (handle, granted) = ReplicaHandle::new(settings.clone(), context.timing);
-    let handle = Arc::new(handle);
+    let handle = Arc::new(ReplicaHandle::new(settings.clone()));
     let task = match missing {
-        None => tokio::spawn(open_and_run(settings, context, handle.clone(), granted)),
+        None => tokio::spawn(open_and_run(settings, context, handle.clone())),
         Some(error) => {
             publish_failure(&handle, &context, &error);
             tokio::spawn(sleep(MISSING_RETRY))
@@ -72,12 +70,7 @@ async fn open(settings: &Settings, context: &TaskContext, host: &HostId) -> Resu
     Replica::open(settings.clone()).await
 }
 
-async fn open_and_run(
-    settings: Settings,
-    mut context: TaskContext,
-    handle: Arc<ReplicaHandle>,
-    granted: mpsc::Receiver<HeldLease>,
-) {
+async fn open_and_run(settings: Settings, mut context: TaskContext, handle: Arc<ReplicaHandle>) {
     // A leftover copy does not affect the replica, so a failed cleanup is not fatal.
     if let Err(error) = test_promotion::clean_up(&settings).await {
         tracing::warn!(unit = %settings.unit, reason = error.chain(), "cannot remove a leftover test promotion");
@@ -95,9 +88,9 @@ async fn open_and_run(
     let maintenance = Arc::new(Maintenance::new(replica.clone(), context.resources.clone()));
     handle.set_replica(&replica, &maintenance);
     let mut maintaining = Some(tokio::spawn(maintenance.clone().run()));
-    let mut task = ReplicaTask::new(replica, context, handle, granted);
+    let mut task = ReplicaTask::new(replica, context, handle);
     if let Some(lease) = task.adopted_lease().await {
-        task.lease = Some(lease);
+        task.handle.record_lease(lease);
         // Only a primary has a lease. The first observation fills in the details.
         task.local.process = Process::Primary {
             epoch: lease.epoch,
@@ -127,6 +120,9 @@ impl ReplicaTask {
             if self.observed {
                 self.handle.restart().observe(&self.local.process, boottime_ms());
             }
+            if let Some(unit) = self.unit() {
+                self.replica.set_timing(unit.status.timing);
+            }
             self.decide().await;
             self.publish();
             if self.is_finished() {
@@ -141,7 +137,7 @@ impl ReplicaTask {
                     Ok(()) => self.on_resources_changed().await,
                     Err(_) => return,
                 },
-                Some(held) = self.granted.recv() => self.apply_lease(held).await,
+                () = self.handle.granted.notified() => {}
                 _ = self.context.stopping.changed() => return self.shut_down().await,
                 () = replica.wait_for_exit(), if watch_end && self.observing.is_none() => self.observe_at = Instant::now(),
                 result = join(&mut self.persisting) => self.on_epoch_persisted(result),
@@ -174,7 +170,6 @@ impl ReplicaTask {
             observed: self.observed,
             local: Some(self.local.clone()),
             reason: self.reason.clone(),
-            lease: self.lease,
             healthy_until_ms: self.healthy_until_ms,
             stats: self.stats,
         };

@@ -1,12 +1,12 @@
-//! Periodic work of a replica's task: observations, lease updates, write probes, statistics and checkpoints.
+//! Periodic work of a replica's task: observations, write probes, statistics and checkpoints.
 
 use std::time::Duration;
 
+use dujiang_api::Lsn;
 use dujiang_api::unit::Phase;
-use dujiang_postgres::WalCompatibility;
+use dujiang_postgres::{PostgresError, WalCompatibility};
 use dujiang_service::clock::boottime_ms;
-use dujiang_unit::agent::{self, Process};
-use dujiang_unit::lease::HeldLease;
+use dujiang_unit::agent::Process;
 use tokio::time::Instant;
 
 use super::member_names;
@@ -18,6 +18,10 @@ const FAST_POLL: Duration = Duration::from_millis(25);
 /// A standby that has not streamed for this long is compared with its upstream again.
 const RECHECK_UPSTREAM_AFTER: Duration = Duration::from_secs(1);
 const CERTIFICATE_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// Interval of statistics and configuration checks while there is no reason to run them sooner.
+const ROUTINE_INTERVAL: Duration = Duration::from_secs(10);
+/// More WAL than the write probes produce in that interval, which shows that the application has written.
+const IDLE_WAL_BYTES_MAX: u64 = 4 << 10;
 /// Delay from accepting clients to the post-promotion checkpoint.
 const CHECKPOINT_AFTER: Duration = Duration::from_secs(2);
 
@@ -30,20 +34,6 @@ impl ReplicaTask {
         }
     }
 
-    /// Applies a grant. A primary's lease counts only once the guard has accepted it. A standby's lease
-    /// reaches the guard only at promotion, so that its expiry cannot stop a standby.
-    pub(super) async fn apply_lease(&mut self, held: HeldLease) {
-        let is_primary = match &self.local.process {
-            Process::Primary { epoch, .. } => *epoch == held.epoch,
-            _ => self.local.busy == Some(agent::PROMOTE),
-        };
-        if is_primary && let Err(error) = self.replica.lease(held.until_ms).await {
-            tracing::warn!(unit = %self.handle.unit, error = error.chain(), "the guard did not accept the lease");
-            return;
-        }
-        self.lease = Some(self.lease.map_or(held, |lease| lease.merge(held)));
-    }
-
     pub(super) fn may_observe(&self) -> bool {
         self.running.as_ref().is_none_or(|running| actions::may_observe(&running.action))
     }
@@ -51,6 +41,7 @@ impl ReplicaTask {
     pub(super) fn on_observed(&mut self, result: Joined<Process>) {
         let now = Instant::now();
         self.observed = true;
+        let responds = matches!(result, Ok(Ok(Process::Primary { .. } | Process::Standby { .. })));
         match result {
             Ok(Ok(mut process)) => {
                 self.resolve_hosts(&mut process);
@@ -91,12 +82,43 @@ impl ReplicaTask {
             }
             Err(_) => {}
         }
+        self.expedite_checks(responds, now);
         self.observe_at = now
             + if self.is_settled() || now > self.transition_until {
                 self.renew_interval()
             } else {
                 FAST_POLL
             };
+    }
+
+    /// Brings the routine checks forward, at most once per renewal interval, if an observation gives a reason.
+    fn expedite_checks(&mut self, responds: bool, now: Instant) {
+        if now < self.expedite_at {
+            return;
+        }
+        self.expedite_at = now + self.renew_interval();
+
+        // Estimates of data loss pair the transaction counter with the WAL position.
+        let has_written = self.visible_lsn().0.abs_diff(self.stats_lsn.0) > IDLE_WAL_BYTES_MAX;
+        if has_written || !self.is_settled() || self.stats.connections.is_none() {
+            self.stats_at = now;
+        }
+
+        // An override or an application's lock may be what blocks the agent, and the check removes both.
+        let is_probe_slow = self.probing.is_some() && now > self.probe_at;
+        let has_failed = !responds || self.probe_failures.count > 0 || self.enforce_failures.count > 0;
+        if is_probe_slow || has_failed || !self.is_settled() || self.replica.needs_repair() {
+            self.enforce_at = now;
+        }
+    }
+
+    /// The WAL position up to which queries see commits; 0 if unknown.
+    fn visible_lsn(&self) -> Lsn {
+        match self.local.process {
+            Process::Primary { position: Some(position), .. } => position.flushed,
+            Process::Standby { replayed: Some(replayed), .. } => replayed,
+            _ => Lsn(0),
+        }
     }
 
     /// Expresses an observation in terms of data centers, according to the current placement.
@@ -132,7 +154,7 @@ impl ReplicaTask {
     }
 
     pub(super) fn renew_interval(&self) -> Duration {
-        Duration::from_millis(self.context.timing.renew_ms)
+        Duration::from_millis(self.replica.timing().renew_ms)
     }
 
     /// True if the unit is serving and the replica is in its desired state.
@@ -178,7 +200,7 @@ impl ReplicaTask {
     /// Remaining lease of a primary; 0 if it has none or it has expired.
     pub(super) fn lease_left_ms(&self) -> Option<u64> {
         let Process::Primary { epoch, .. } = self.local.process else { return None };
-        let lease = self.lease.filter(|lease| lease.epoch == epoch);
+        let lease = self.handle.lease().filter(|lease| lease.epoch == epoch);
         Some(lease.map_or(0, |lease| lease.until_ms.saturating_sub(boottime_ms())))
     }
 
@@ -218,12 +240,13 @@ impl ReplicaTask {
             self.probing = Some(tokio::spawn(async move { replica.write_probe().await }));
         }
         if self.collecting_stats.is_none() && self.may_collect_stats() && now >= self.stats_at {
-            self.stats_at = now + self.renew_interval();
+            self.stats_at = now + ROUTINE_INTERVAL;
+            self.stats_lsn = self.visible_lsn();
             let replica = self.replica.clone();
             self.collecting_stats = Some(tokio::spawn(async move { replica.stats().await }));
         }
         if self.may_enforce() && now >= self.enforce_at {
-            self.enforce_at = now + self.renew_interval();
+            self.enforce_at = now + ROUTINE_INTERVAL;
             let replica = self.replica.clone();
             self.enforcing = Some(tokio::spawn(async move { replica.enforce_configuration().await }));
         }
@@ -282,13 +305,18 @@ impl ReplicaTask {
         self.probe_failures.record("write probe", &result);
         match result {
             Ok(Ok(())) => {
-                self.healthy_until_ms = boottime_ms() + self.context.timing.fresh_ms;
+                self.healthy_until_ms = boottime_ms() + self.replica.timing().probe_ms_max;
                 if let Process::Primary { healthy, .. } = &mut self.local.process {
                     *healthy = true;
                 }
             }
             Ok(Err(error)) => {
                 tracing::warn!(unit = %self.handle.unit, error = error.chain(), "write probe failed");
+                // Only slowness deserves the long limit.
+                if !matches!(error, PostgresError::Timeout(_)) {
+                    let retry_until_ms = boottime_ms() + self.replica.timing().fresh_ms;
+                    self.healthy_until_ms = self.healthy_until_ms.min(retry_until_ms);
+                }
             }
             Err(_) => {}
         }

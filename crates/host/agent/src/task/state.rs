@@ -6,13 +6,11 @@ use std::time::Duration;
 use dujiang_api::report::ReplicaReport;
 use dujiang_api::rpo::ReplicaStats;
 use dujiang_api::unit::{Phase, SyncSet, Unit};
-use dujiang_api::{Epoch, Revision};
+use dujiang_api::{Epoch, Lsn, Revision};
 use dujiang_postgres::{PostgresError, Replica, WalCompatibility};
 use dujiang_service::clock::boottime_ms;
-use dujiang_unit::Timing;
 use dujiang_unit::agent::{Action, AgentView, LocalState, Process};
-use dujiang_unit::lease::HeldLease;
-use tokio::sync::{Notify, mpsc, watch};
+use tokio::sync::{Notify, watch};
 use tokio::task::{JoinError, JoinHandle};
 use tokio::time::Instant;
 
@@ -31,7 +29,6 @@ pub(super) const ROTATE_INTERVAL: Duration = Duration::from_secs(10);
 /// Inputs shared by all replica tasks.
 #[derive(Debug, Clone)]
 pub(crate) struct TaskContext {
-    pub(crate) timing: Timing,
     pub(crate) resources: watch::Receiver<ResourceCache>,
     /// Triggers an immediate report.
     pub(crate) report_now: Arc<Notify>,
@@ -82,10 +79,7 @@ pub(super) struct ReplicaTask {
     pub(super) replica: Arc<Replica>,
     pub(super) context: TaskContext,
     pub(super) handle: Arc<ReplicaHandle>,
-    pub(super) granted: mpsc::Receiver<HeldLease>,
     pub(super) local: LocalState,
-    /// The current lease; on a primary, only what the guard has accepted.
-    pub(super) lease: Option<HeldLease>,
     /// The sync set confirmed by this agent process.
     pub(super) confirmed: Option<SyncSet>,
     pub(super) running: Option<RunningAction>,
@@ -107,9 +101,13 @@ pub(super) struct ReplicaTask {
     pub(super) transition_until: Instant,
     pub(super) probing: Background<()>,
     pub(super) probe_at: Instant,
+    /// The earliest time to which statistics and the configuration check are brought forward.
+    pub(super) expedite_at: Instant,
     pub(super) collecting_stats: Option<JoinHandle<ReplicaStats>>,
     pub(super) stats_at: Instant,
     pub(super) stats: ReplicaStats,
+    /// The WAL position at which the statistics were last collected.
+    pub(super) stats_lsn: Lsn,
     pub(super) healthy_until_ms: u64,
     pub(super) checking_upstream: Background<WalCompatibility>,
     pub(super) not_streaming_since: Option<Instant>,
@@ -125,12 +123,7 @@ pub(super) struct ReplicaTask {
 }
 
 impl ReplicaTask {
-    pub(super) fn new(
-        replica: Arc<Replica>,
-        context: TaskContext,
-        handle: Arc<ReplicaHandle>,
-        granted: mpsc::Receiver<HeldLease>,
-    ) -> Self {
+    pub(super) fn new(replica: Arc<Replica>, context: TaskContext, handle: Arc<ReplicaHandle>) -> Self {
         let now = Instant::now();
         let state = replica.state();
         let local = LocalState {
@@ -147,9 +140,7 @@ impl ReplicaTask {
             replica,
             context,
             handle,
-            granted,
             local,
-            lease: None,
             confirmed: None,
             running: None,
             failed: None,
@@ -167,8 +158,10 @@ impl ReplicaTask {
             transition_until: now + TRANSITION_WINDOW,
             probing: None,
             probe_at: now,
+            expedite_at: now,
             collecting_stats: None,
             stats_at: now,
+            stats_lsn: Lsn(0),
             stats: ReplicaStats::default(),
             healthy_until_ms: 0,
             checking_upstream: None,
@@ -212,7 +205,7 @@ impl ReplicaTask {
 
     pub(super) fn view<'a>(&'a self, unit: Option<&'a Unit>) -> AgentView<'a> {
         let (dc, local, promises) = (&self.handle.dc, &self.local, self.handle.promises());
-        AgentView { dc, unit, local, lease: self.lease, promises, now_ms: boottime_ms() }
+        AgentView { dc, unit, local, lease: self.handle.lease(), promises, now_ms: boottime_ms() }
     }
 }
 

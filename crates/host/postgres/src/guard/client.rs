@@ -6,25 +6,25 @@ use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
 use tokio::net::UnixStream;
-use tokio::sync::Mutex;
 use tokio::time::timeout;
 
 use super::protocol::{Command, Deadline, Empty, LINE_BYTES_MAX, ShutdownMode, Status};
 
-/// The guard waits only for CPU time, and a lease is several times longer than this.
-pub const RESPONSE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The guard waits only for CPU time, which can take long on a busy host.
+const RESPONSE_TIMEOUT: Duration = Duration::from_secs(2);
+/// Timeout of an immediate shutdown, after which the agent kills PostgreSQL itself.
+const STOP_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// A connection to a guard that reconnects after errors.
+/// A guard's client. Each command has its own connection, so that a lease renewal never waits for another caller.
 #[derive(Debug)]
 pub struct Client {
     token: String,
-    connection: Mutex<Option<BufReader<UnixStream>>>,
 }
 
 impl Client {
-    /// A client for the guard with this token. Connects lazily.
+    /// A client for the guard with this token.
     pub fn new(token: impl Into<String>) -> Self {
-        Self { token: token.into(), connection: Mutex::new(None) }
+        Self { token: token.into() }
     }
 
     /// Extends the lease to `until_ms` on `CLOCK_BOOTTIME`.
@@ -43,14 +43,9 @@ impl Client {
     }
 
     async fn send(&self, command: Command) -> io::Result<Status> {
-        // The connection is reused only after a complete exchange, so a late response cannot be attributed to
-        // the next command.
+        let is_urgent = matches!(command, Command::Stop(ShutdownMode::Immediate | ShutdownMode::Kill));
         let exchange = async {
-            let mut slot = self.connection.lock().await;
-            let mut stream = match slot.take() {
-                Some(stream) => stream,
-                None => BufReader::with_capacity(LINE_BYTES_MAX, self.connect().await?),
-            };
+            let mut stream = BufReader::with_capacity(LINE_BYTES_MAX, self.connect().await?);
             let mut line = serde_json::to_vec(&command)?;
             line.push(b'\n');
             stream.get_mut().write_all(&line).await?;
@@ -58,10 +53,9 @@ impl Client {
             if stream.read_line(&mut response).await? == 0 {
                 return Err(io::Error::from(io::ErrorKind::UnexpectedEof));
             }
-            *slot = Some(stream);
             serde_json::from_str(&response).map_err(io::Error::from)
         };
-        timeout(RESPONSE_TIMEOUT, exchange)
+        timeout(if is_urgent { STOP_TIMEOUT } else { RESPONSE_TIMEOUT }, exchange)
             .await
             .unwrap_or_else(|_| Err(io::Error::from(io::ErrorKind::TimedOut)))
     }

@@ -28,7 +28,7 @@ use super::protocol::{
     Status, address, system,
 };
 
-/// Concurrent connections; an agent uses one.
+/// Concurrent connections; an agent uses one for each command in flight.
 const CONNECTIONS_MAX: usize = 8;
 /// Interval between rounds of killing the remaining PostgreSQL processes.
 const KILL_ROUND_MS: u64 = 10;

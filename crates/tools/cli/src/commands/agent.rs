@@ -10,7 +10,7 @@ use dujiang_service::logging;
 
 use crate::context::{Context, shutdown_signal};
 
-/// Two threads, so that lease renewal continues while another task blocks on disk I/O.
+/// Two threads, so that write probes continue while another task blocks on disk I/O. Leases have a third.
 const THREADS: usize = 2;
 
 /// Run a host's agent (started by systemd or by `up`)

@@ -97,7 +97,6 @@ pub fn run(args: &Args, context: &Context) -> Result<(), Failure> {
         console: args.console,
         certificate: args.console_certificate.clone(),
         store,
-        timing: dujiang_unit::Timing::default(),
     };
     let engine_identity = CaDirectory::of(context.data()).engine_identity();
     let mut extensions = dujiang_failover::extensions(signing);

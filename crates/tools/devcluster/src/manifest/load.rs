@@ -137,7 +137,11 @@ impl Loader {
                 let name = entry.get("name").and_then(|name| name.as_str()?.parse().ok());
                 self.launchers.extend(name.zip(launcher));
             }
-            specs.append(&mut self.list(&path, &entries, &json!({"telemetry": file.telemetry})));
+            specs.append(&mut self.list(
+                &path,
+                &entries,
+                &json!({"telemetry": file.telemetry, "timing": file.timing}),
+            ));
         }
         self.launchers
             .extend(file.witness.iter().map(|witness| (witness.name.clone(), witness.launcher.clone())));

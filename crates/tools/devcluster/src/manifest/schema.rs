@@ -4,6 +4,7 @@ use std::net::SocketAddr;
 use std::path::PathBuf;
 
 use dujiang_api::config::OidcConfig;
+use dujiang_api::platform::TimingProfile;
 use dujiang_api::{PlatformId, RegionId};
 use dujiang_evidence::SignatureAlgorithm;
 use serde::Deserialize;
@@ -33,6 +34,8 @@ pub(super) struct ManifestFile {
     pub(super) identities: Option<Identities>,
     /// The default `telemetry` of every data center.
     pub(super) telemetry: Option<Value>,
+    /// The default `timing` of every data center.
+    pub(super) timing: Option<TimingProfile>,
     pub(super) regions: Vec<Region>,
     /// The servers of an installation. Without any, `up` simulates one per data center.
     #[serde(default)]

@@ -80,6 +80,7 @@ fn parses_example() {
 const INVALID: &[(&str, &str, usize, &str, &str)] = &[
     ("home: chengdu-1\n", "home: chengdu-1\n    colour: red\n", 1, "units[0].colour", "unknown field `colour`, expected one of `application`"),
     ("name: chengdu-1", "name: Chengdu_1", 5, "regions[0].data_centers[0].name", "\"Chengdu_1\" is not a"),
+    ("timing: patient", "timing: 10s", 1, "timing", "patient"),
     ("platform: two-regions\n", "", 1, "", "missing field `platform`"),
     ("platform: two-regions", "platform: two-regions\nplatform: again", 1, "", "duplicate"),
     ("- name: chengdu-2", "- name: chengdu-1", 5, "regions[0].data_centers[1].name", "already defined at regions[0].data_centers[0]"),

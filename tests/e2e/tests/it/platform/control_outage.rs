@@ -16,7 +16,7 @@ use dujiang_drill::processes::Kind;
 use dujiang_e2e::cluster::{Cluster, TIMEOUT};
 use tokio::time::Instant;
 
-use super::support::{RATE, assert_clean, cluster};
+use super::support::{RATE, assert_clean, fast_cluster};
 
 /// Maximum lease duration, including the margin.
 const LEASE_EXPIRY: Duration = Duration::from_secs(3);
@@ -65,7 +65,7 @@ async fn paid_beyond_leases(cluster: &Cluster, load: &Load<Request>, units: usiz
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn payments_continue_while_control_plane_is_frozen() {
-    let cluster = cluster().await;
+    let cluster = fast_cluster().await;
     let load = cluster.load(RATE, Mix::default(), 10).await.unwrap();
     let before = homes(&cluster.wait_healthy().await.unwrap());
     let frozen = Freeze::inject(cluster.processes(&Kind::Control, None).unwrap()).unwrap();

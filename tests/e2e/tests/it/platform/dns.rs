@@ -16,7 +16,7 @@ use hickory_proto::rr::{Name, RData, RecordType};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, timeout};
 
-use super::support::{RATE, assert_clean, cluster, dc};
+use super::support::{RATE, assert_clean, dc, fast_cluster};
 
 /// DNS port of a test platform.
 const PORT: u16 = 5_300;
@@ -124,7 +124,7 @@ fn gateways_used(cluster: &Cluster, between: (u64, u64)) -> BTreeSet<DcId> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn steers_away_from_drained_and_lost_data_centers() {
-    let cluster = cluster().await;
+    let cluster = fast_cluster().await;
     for server in 0..3 {
         wait_for_addresses(&cluster, server, &[0, 1, 2]).await;
     }

@@ -9,7 +9,7 @@ use dujiang_drill::processes;
 use dujiang_e2e::cluster::TIMEOUT;
 use nix::sys::signal::Signal;
 
-use super::support::{RATE, assert_clean, cluster, dc, drill, measured, unit};
+use super::support::{RATE, assert_clean, dc, drill, fast_cluster, measured, unit};
 
 const FAULT_DURATION: Duration = Duration::from_secs(8);
 
@@ -21,7 +21,7 @@ fn assert_loaded(report: &dujiang_drill::Report) {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn primary_crash_and_dc_loss_lose_nothing() {
-    let cluster = cluster().await;
+    let cluster = fast_cluster().await;
     let report = drill(&cluster, Scenario::PrimaryCrash(unit(3)), 1, FAULT_DURATION).await;
     assert_loaded(&report);
     for (name, outage) in &report.units {
@@ -49,7 +49,7 @@ async fn primary_crash_and_dc_loss_lose_nothing() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn former_primary_preserves_diverged_wal() {
-    let cluster = cluster().await;
+    let cluster = fast_cluster().await;
     let load = cluster.load(RATE, Mix::PAYMENTS, 3).await.unwrap();
     tokio::time::sleep(Duration::from_secs(2)).await;
     let (home, unit) = (dc(1), unit(2));

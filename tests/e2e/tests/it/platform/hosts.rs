@@ -68,7 +68,7 @@ async fn wait_until(what: &str, mut condition: impl AsyncFnMut() -> bool) {
 
 impl Installation {
     async fn start() -> Self {
-        let first = Cluster::prepare().unwrap();
+        let first = Cluster::prepare().unwrap().with_fast_failover().unwrap();
         let mut manifest: Value =
             serde_saphyr::from_str(&std::fs::read_to_string(first.manifest()).unwrap()).unwrap();
         let names: Vec<String> =

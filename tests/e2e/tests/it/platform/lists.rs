@@ -18,7 +18,7 @@ const TRANSACTIONS_MIN: usize = 80;
 
 /// Starts a healthy platform whose lists application gets `args`.
 async fn cluster(args: &[&str]) -> Cluster {
-    let cluster = Cluster::prepare().unwrap().with_lists(args).unwrap();
+    let cluster = Cluster::prepare().unwrap().with_lists(args).unwrap().with_fast_failover().unwrap();
     cluster.up().await.unwrap();
     cluster.wait_healthy().await.unwrap();
     cluster

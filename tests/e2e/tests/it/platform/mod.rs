@@ -26,6 +26,7 @@ mod runtimes;
 mod signals;
 mod slow_clients;
 mod splits;
+mod stalls;
 mod store;
 mod support;
 mod up;

@@ -13,7 +13,7 @@ use dujiang_drill::violations;
 use dujiang_e2e::cluster::{Cluster, DATA_CENTERS, TIMEOUT, WITNESS};
 use tokio::time::Instant;
 
-use super::support::{RATE, cluster, dc, drill, measured, set_region_power, unit};
+use super::support::{RATE, dc, drill, fast_cluster, measured, set_region_power, unit};
 
 /// The identity of a second operator.
 async fn second_operator(cluster: &Cluster) -> std::path::PathBuf {
@@ -63,7 +63,7 @@ async fn verify_command(cluster: &Cluster, args: &[&str]) -> std::process::Outpu
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn forced_promotion_reports_losses() {
-    let cluster = cluster().await;
+    let cluster = fast_cluster().await;
     cancel_before_loss(&cluster, 50).await;
     let report = lose_chengdu(&cluster, 51).await;
     assert_eq!(report.losses.len(), 2, "{report:#?}");

@@ -81,7 +81,7 @@ async fn processes_fulfill_the_contract() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn processes_survive_failures() {
-    run_suite(&cluster().await, "Failures", None);
+    run_suite(&super::support::fast_cluster().await, "Failures", None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -11,7 +11,7 @@ use dujiang_drill::processes::{Kind, Process};
 use dujiang_e2e::cluster::{Cluster, TIMEOUT};
 use tokio::time::Instant;
 
-use super::support::{RATE, assert_clean, cluster};
+use super::support::{RATE, assert_clean, fast_cluster};
 
 /// Long enough for a primary's lease to expire.
 const FROZEN: Duration = Duration::from_secs(4);
@@ -39,7 +39,7 @@ async fn until_replaced(cluster: &Cluster, victim: &Process, before: usize, seed
 }
 
 async fn run(signal: Signal, seed: u64) {
-    let cluster = cluster().await;
+    let cluster = fast_cluster().await;
     let mut rng = StdRng::seed_from_u64(seed);
     let started_at = Instant::now();
     let load = cluster.load(RATE, Mix::default(), seed).await.unwrap();

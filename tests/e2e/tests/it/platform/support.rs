@@ -36,6 +36,14 @@ pub(super) async fn cluster() -> Cluster {
     Cluster::start().await.unwrap()
 }
 
+/// Starts a healthy platform with the default timing profile.
+pub(super) async fn fast_cluster() -> Cluster {
+    let cluster = Cluster::prepare().unwrap().with_fast_failover().unwrap();
+    cluster.up().await.unwrap();
+    cluster.wait_healthy().await.unwrap();
+    cluster
+}
+
 /// Runs a drill that must pass and close the business day of all three units.
 pub(super) async fn drill(
     cluster: &Cluster,

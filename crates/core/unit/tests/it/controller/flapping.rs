@@ -20,11 +20,11 @@ fn failed_over(soon: bool) -> Harness {
 }
 
 #[test]
-fn blocks_flapping_only_if_home_may_be_alive() {
+fn delays_flapping_only_if_home_may_be_alive() {
     // The whole data center is unreachable, so the failover proceeds.
     let change = failed_over(true).assert_enters(&Phase::Electing);
     assert!(change.status.reason.contains("unreachable"));
-    // Its gateway still reports, so an operator must decide.
+    // Its gateway still reports, so it may only be stalled.
     let mut harness = failed_over(true);
     harness.gateway("b", 10, 0);
     harness.assert_waits("flapping: the unit failed over from a");
@@ -36,6 +36,11 @@ fn blocks_flapping_only_if_home_may_be_alive() {
     // or an operator allows it,
     harness.unit.status.last_failover = None;
     harness.assert_enters(&Phase::Electing);
+    // or the home has not returned in time,
+    let mut stalled = failed_over(true);
+    stalled.gateway("b", 10, 0);
+    stalled.advance(stalled.timing.home_grace_ms, &["a", "b"]);
+    stalled.assert_enters(&Phase::Electing);
     // or the window has passed.
     let mut late = failed_over(false);
     late.gateway("b", 10, 0);

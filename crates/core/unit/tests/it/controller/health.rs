@@ -37,7 +37,7 @@ fn agent_b(unit: &Unit, data: Data, process: Process, health: ReplicaHealth) -> 
         health,
         busy: None,
     };
-    let promises = Promises::after_start(0, &Timing::default());
+    let promises = Promises::after_start(0);
     let view =
         AgentView { dc: &dc("b"), unit: Some(unit), local: &local, lease: None, promises, now_ms: 10_000 };
     (agent::next(&view).action, agent::report(&view, "").health.remedy.unwrap_or_default())

@@ -34,7 +34,7 @@ fn activated_unit_is_never_initialized_empty() {
         health: ReplicaHealth::default(),
         busy: None,
     };
-    let (unit, promises) = (activated(3).unit, Promises::after_start(0, &Timing::default()));
+    let (unit, promises) = (activated(3).unit, Promises::after_start(0));
     let view = AgentView { dc: &dc("b"), unit: Some(&unit), local: &local, lease: None, promises, now_ms: 0 };
     assert_eq!(agent::next(&view).action, None);
 }

@@ -9,11 +9,13 @@ mod maintenance;
 mod moves;
 mod placement;
 mod readiness;
+mod regions;
 mod restored;
 mod rpo;
 mod rules;
 mod suspension;
 mod sync_set;
+mod timing;
 
 use std::collections::BTreeMap;
 
@@ -150,7 +152,7 @@ impl Harness {
             context: SafetyContext::default(),
             memory: ControllerState::new(now_ms),
             now_ms,
-            timing: Timing::default(),
+            timing: Timing::FAST,
         }
     }
 
@@ -245,6 +247,7 @@ impl Harness {
             Decision::Change(change) => {
                 assert_eq!(change.status.phase, *to, "{}", change.status.reason);
                 self.unit.status = change.status.clone();
+                self.timing = Timing::of(change.status.timing);
                 self.unit.metadata.revision = Revision(self.unit.metadata.revision.0 + 1);
                 for seen in self.reports.values_mut() {
                     seen.report.revision = self.unit.metadata.revision;
@@ -308,6 +311,6 @@ fn safety_context(
         hosts: hosts.iter().map(|(name, host)| (dc(name), *host)).collect(),
         replica_stats: meters.iter().map(|(name, stats)| (dc(name), *stats)).collect(),
         serving: Some(Serving { available: serving.iter().map(|name| dc(name)).collect(), total: 3 }),
-        active_moves: 0,
+        ..SafetyContext::default()
     }
 }

@@ -21,7 +21,9 @@ pub(super) fn report(report: &Report, strict: bool, format: Format) -> Result<()
     let paint = Paint::stdout();
     let killed =
         if report.killed == 0 { String::new() } else { format!(": {} processes killed", report.killed) };
-    output::line(paint.bold(format_args!("{}{killed}\n", report.subject)))?;
+    output::line(
+        paint.bold(format_args!("{}{killed} (timing profile {})\n", report.subject, report.timing)),
+    )?;
     let home = |dc: &Option<DcId>| dc.as_ref().map_or("-", DcId::as_str).to_owned();
     let units = report.units.iter().map(|(name, unit)| {
         let failed = format!("{} + {}", unit.failed_in_flight, unit.failed_otherwise);
