@@ -12,11 +12,11 @@ use std::{fs, io};
 use data_encoding::HEXLOWER;
 use nix::errno::Errno;
 use nix::sys::signal::{Signal, kill, killpg};
-use nix::unistd::Pid;
+use nix::unistd::{AccessFlags, Pid, access};
 use rustix::io::Errno as RustixErrno;
 use rustix::process::{
     PidfdFlags, Resource, Rlimit, WaitId, WaitIdOptions, getpriority_process, getrlimit, pidfd_open, prlimit,
-    setpriority_pgrp, waitid,
+    setpriority_pgrp, setpriority_process, waitid,
 };
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
@@ -51,14 +51,39 @@ pub enum Priority {
 impl Priority {
     /// Renices a process group. A failure is only logged.
     pub fn apply(self, group: i32) {
-        let result = getpriority_process(None)
-            .and_then(|own| setpriority_pgrp(rustix::process::Pid::from_raw(group), own + self as i32));
+        let leader = rustix::process::Pid::from_raw(group);
+        let result = getpriority_process(None).and_then(|own| {
+            // A new process may not have created its group yet.
+            setpriority_process(leader, own + self as i32)?;
+            setpriority_pgrp(leader, own + self as i32)
+        });
         if let Err(error) = result
             && error != RustixErrno::SRCH
         {
             tracing::warn!(group, %error, "cannot lower the priority of a process");
         }
     }
+}
+
+/// The command that runs a program as the leader of a new process group and, on the lease and request paths, of a new session.
+///
+/// Outside a cgroup with a CPU controller, Linux divides CPU time equally among sessions (`sched(7)`, autogroups), and every
+/// PostgreSQL backend has its own. In one session, all other processes together would get only as much as one backend.
+fn command_for(spec: &Spec) -> Command {
+    // The standard library cannot create a session without unsafe code.
+    let setsid = Path::new("/usr/bin/setsid");
+    // Starting any other program directly reports why it cannot run.
+    let is_executable = |path: &Path| path.is_absolute() && access(path, AccessFlags::X_OK).is_ok();
+    let is_urgent = matches!(spec.priority, Priority::Critical | Priority::Serving);
+    if is_urgent && is_executable(setsid) && is_executable(&spec.program) {
+        let mut command = Command::new(setsid);
+        command.arg(&spec.program);
+        return command;
+    }
+
+    let mut command = Command::new(&spec.program);
+    command.process_group(0);
+    command
 }
 
 /// Raises the soft `RLIMIT_NOFILE`, usually 1024, to the hard limit. Each client connection takes one or two
@@ -168,9 +193,9 @@ impl Process {
         }
         let log = log::open(&spec.log).map_err(fail(format!("open {}", spec.log.display())))?;
         let stderr = log.try_clone().map_err(fail("share the log".to_owned()))?;
-        let mut command = Command::new(&spec.program);
+        let mut command = command_for(spec);
         command.args(&spec.args).envs(&spec.env).env(ENV_RECORD, &spec.record).current_dir(&spec.dir);
-        command.stdin(Stdio::null()).stdout(log).stderr(stderr).process_group(0);
+        command.stdin(Stdio::null()).stdout(log).stderr(stderr);
         let child = command.spawn().map_err(fail(format!("start {}", spec.program.display())))?;
         let pid = i32::try_from(child.id()).unwrap_or_default();
         spec.priority.apply(pid);
@@ -301,6 +326,8 @@ impl Process {
         if reused {
             return Ok(());
         }
+        // A new process may not have created its group yet.
+        let _ = self.signal(Signal::SIGKILL);
         match killpg(Pid::from_raw(self.record.pid), Signal::SIGKILL) {
             Ok(()) | Err(Errno::ESRCH | Errno::EPERM) => Ok(()),
             Err(error) => Err(error.into()),
