@@ -2,6 +2,7 @@
 
 use dujiang_access::Action;
 use dujiang_api::operation::{Operation, OperationSpec, OperationState, Params, Target, WorkflowInfo};
+use dujiang_api::report::ReplicaState;
 use dujiang_api::unit::{LastFailover, UnitSpec};
 use dujiang_api::{Code, Epoch, HostId};
 use dujiang_apiserver::caller::Caller;
@@ -220,11 +221,18 @@ async fn failover_preempts_irreversible_move() {
     for verb in ["pause", "cancel"] {
         assert_eq!(problem(transition(&server, &name, verb).await).await.code, Code::Rejected);
     }
+
+    // A drain times out before a lease expires, so only a crash of the primary can interrupt it.
+    let mut report = fleet.report_of(&dc("a"));
+    for replica in report.units.values_mut() {
+        replica.state = ReplicaState::Stopped { sealed: None };
+    }
+    server.request(Method::POST, "/v1/agents/a/report").json(&report).send().await.unwrap();
     fleet.alive.remove(&dc("a"));
     fleet.until(&server, "failed over", |unit| unit.status.home != dc("a")).await;
     let status = operation(&server, &name).await.status;
     assert_eq!((status.state, status.step), (OperationState::Failed, None));
-    assert!(status.events.last().unwrap().reason.contains("unreachable"), "{:?}", status.events);
+    assert!(status.events.last().unwrap().reason.contains("has stopped"), "{:?}", status.events);
 }
 
 #[tokio::test(flavor = "multi_thread")]
