@@ -144,7 +144,7 @@ impl ReplicaTask {
                 result = join(&mut self.observing) => self.on_observed(result),
                 result = join_action(&mut self.running) => self.on_action_finished(result),
                 result = join(&mut self.probing) => self.on_probed(result),
-                result = join(&mut self.enforcing) => self.enforce_failures.record("configuration check", &result),
+                result = join(&mut self.enforcing) => self.on_enforced(&result),
                 result = join(&mut self.collecting_stats) => self.stats = result.unwrap_or_default(),
                 result = join(&mut self.checking_upstream) => self.on_upstream_checked(&result),
             }

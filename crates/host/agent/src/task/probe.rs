@@ -301,7 +301,22 @@ impl ReplicaTask {
         }
     }
 
+    /// True if PostgreSQL is stopped or about to be. A failed check is then a consequence, and reporting it would make a
+    /// stalled home look faulty.
+    fn is_stopping(&self) -> bool {
+        self.lease_left_ms() == Some(0) || matches!(self.local.process, Process::Stopped { .. })
+    }
+
+    pub(super) fn on_enforced(&mut self, result: &Joined<()>) {
+        if !self.is_stopping() {
+            self.enforce_failures.record("configuration check", result);
+        }
+    }
+
     pub(super) fn on_probed(&mut self, result: Joined<()>) {
+        if self.is_stopping() {
+            return;
+        }
         self.probe_failures.record("write probe", &result);
         match result {
             Ok(Ok(())) => {
