@@ -32,7 +32,7 @@ build: ## build the binaries and the console for local use; installs missing pac
 	@scripts/build-console
 	@scripts/with-progress cargo build --locked --workspace --bin dujiang --bin dujiang-bank --bin dujiang-bank-tools
 
-release: ## build fully optimized binaries
+release: ## build optimized binaries
 	@scripts/install-deps up
 	@scripts/build-console
 	$(RELEASE) --bin dujiang --bin dujiang-bank --bin dujiang-bank-tools

@@ -80,6 +80,8 @@ pub(crate) struct DriftLog {
     pub(crate) checked_at: Option<Timestamp>,
     /// True if PostgreSQL must reload its files to complete a repair.
     pub(crate) needs_reload: bool,
+    /// Whether the last observation found a transaction of the read-only role.
+    pub(crate) has_readers: bool,
     pub(crate) unverified: Option<UnverifiedInterval>,
     /// Counts the detections that set `unverified`, so that a confirmation cannot clear a later one.
     pub(crate) generation: u64,

@@ -92,10 +92,11 @@ impl Replica {
         Ok(())
     }
 
-    /// Whether an observation has found an override that [`Self::enforce_configuration`] has yet to revert.
-    pub fn needs_repair(&self) -> bool {
+    /// Whether an observation has found an override that [`Self::enforce_configuration`] has yet to revert, or a
+    /// read-only transaction that it may have to terminate.
+    pub fn needs_check(&self) -> bool {
         let log = self.files.drift();
-        log.needs_reload || log.unverified.is_some()
+        log.needs_reload || log.unverified.is_some() || log.has_readers
     }
 
     /// The overrides detected since the agent started, ordered by setting.

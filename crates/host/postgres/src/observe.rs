@@ -35,7 +35,9 @@ const OBSERVE: &str = "SELECT pg_is_in_recovery(), \
      current_setting('primary_slot_name'), \
      (SELECT sum(checksum_failures) FROM pg_stat_database) AS checksum_failures, \
      CASE WHEN pg_is_in_recovery() THEN pg_is_wal_replay_paused() END AS replay_paused, \
-     current_setting('recovery_min_apply_delay') AS replay_delay";
+     current_setting('recovery_min_apply_delay') AS replay_delay, \
+     EXISTS (SELECT FROM pg_stat_get_activity(NULL) \
+         WHERE usesysid = to_regrole('dujiang_readonly') AND xact_start IS NOT NULL) AS has_readers";
 
 /// A standby that reports more WAL flushed than was sent to it has diverged, and does not count as streaming.
 const STANDBYS: &str = "SELECT application_name, state = 'streaming' AND flush_lsn <= sent_lsn, flush_lsn, \
@@ -88,6 +90,7 @@ impl Replica {
         let session = self.session().await?;
         let row = session.prepared_row("observe the database", OBSERVE).await?;
         lock(&self.monitor).record_row(&row);
+        self.files.drift().has_readers = row.get("has_readers") == Some("t");
         for (index, name) in (8..).zip([SYNC_NAMES, "primary_conninfo", "primary_slot_name"]) {
             self.files.check_effective(name, field(&row, index).unwrap_or_default());
         }

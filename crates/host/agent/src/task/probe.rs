@@ -107,7 +107,7 @@ impl ReplicaTask {
         // An override or an application's lock may be what blocks the agent, and the check removes both.
         let is_probe_slow = self.probing.is_some() && now > self.probe_at;
         let has_failed = !responds || self.probe_failures.count > 0 || self.enforce_failures.count > 0;
-        if is_probe_slow || has_failed || !self.is_settled() || self.replica.needs_repair() {
+        if is_probe_slow || has_failed || !self.is_settled() || self.replica.needs_check() {
             self.enforce_at = now;
         }
     }

@@ -26,17 +26,13 @@ async fn shell(cluster: &Cluster, script: &str) -> String {
     String::from_utf8(output.stdout).unwrap()
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn guide_works_and_tokens_survive_control_outage() {
-    let cluster = Cluster::prepare().unwrap();
-    let summary =
-        cluster.dujiang(&["up", "--detach", "-o", "json", "-f", &cluster.manifest().to_string_lossy()]).await;
-    let summary: Value = serde_json::from_str(&summary.unwrap()).unwrap();
+/// `summary` is the JSON output of `dujiang up`. Leaves the control plane frozen.
+pub(super) async fn guide_works_and_tokens_survive_control_outage(cluster: &Cluster, summary: &Value) {
     let curl = summary["smoke_test"]
         .as_str()
         .and_then(|text| Some(text.split_once('\n')?.1))
         .unwrap_or_else(|| panic!("{summary:#}"));
-    let receipt = shell(&cluster, curl).await;
+    let receipt = shell(cluster, curl).await;
     assert!(receipt.contains("\"posting\""), "{receipt}");
     cluster.wait_healthy().await.unwrap();
 
@@ -44,7 +40,7 @@ async fn guide_works_and_tokens_survive_control_outage() {
     let host = gateway.strip_prefix("https://").unwrap().strip_suffix(":8080").unwrap();
     let blocks: String =
         GUIDE.split("```sh\n").skip(1).map(|block| block.split_once("```").unwrap().0).collect();
-    let output = shell(&cluster, &blocks.replace("127.0.11.1", host)).await;
+    let output = shell(cluster, &blocks.replace("127.0.11.1", host)).await;
     for expected in
         ["by name: 200", "python: 200", "7500", "no token: 401", "another customer: 403", "metrics: 404"]
     {

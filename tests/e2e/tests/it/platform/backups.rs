@@ -1,7 +1,6 @@
 //! Backups, point-in-time recovery, activation, and the rebuild of a platform from S3.
 
 use std::fs;
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
@@ -38,6 +37,7 @@ fn find_files(dir: &Path, prefix: &str) -> Vec<PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn recovers_dropped_table_across_move_and_failover() {
     let cluster = cluster().await;
     let load = cluster.load(RATE, Mix::default(), 3).await.unwrap();
@@ -142,7 +142,7 @@ async fn start_s3(dir: &Path) -> (Child, Value) {
     fs::write(dir.join("credentials.json"), json!({"access_key": "key", "secret_key": "secret"}).to_string())
         .unwrap();
     run("mkdir s3; openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=localhost -keyout s3.key -out s3.crt 2>/dev/null".to_owned()).await;
-    let port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port();
+    let port = dujiang_service::ports::free_port();
     let weed = tool("seaweedfs").join("weed");
     let args = format!(
         "server -dir=s3 -ip=127.0.0.1 -master.volumeSizeLimitMB=64 -volume.max=50 -s3 -s3.config=s3.json \

@@ -10,6 +10,7 @@ use super::support::{
 };
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn migrates_in_waves_and_rotates_passwords() {
     let cluster = cluster().await;
     let load = cluster.load(RATE, Mix::default(), 6).await.unwrap();

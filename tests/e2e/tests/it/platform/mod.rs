@@ -23,6 +23,7 @@ mod rebuild;
 mod region;
 mod renewal;
 mod runtimes;
+mod shared;
 mod signals;
 mod slow_clients;
 mod splits;

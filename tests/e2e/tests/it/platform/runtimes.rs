@@ -22,7 +22,8 @@ fn run(command: &mut Command) {
     assert!(command.status().unwrap().success(), "{command:?} failed");
 }
 
-fn run_suite(cluster: &Cluster, class: &str, image: Option<&str>) {
+/// Runs a test class of the Python suite. With an `image`, its applications run on Kubernetes.
+pub(super) fn run_suite(cluster: &Cluster, class: &str, image: Option<&str>) {
     let mut suite = Command::new("/usr/bin/python3");
     suite
         .arg("-B")
@@ -74,6 +75,7 @@ async fn kubernetes_platform(test: &str) -> Option<Cluster> {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn processes_fulfill_the_contract() {
     run_suite(&cluster().await, "Contract", None);
 }
@@ -85,22 +87,12 @@ async fn processes_survive_failures() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn pipelines_release_only_what_passed() {
-    run_suite(&cluster().await, "Pipelines", None);
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "full: whole-platform scenario"]
 async fn rollouts_and_standards_avoid_known_pitfalls() {
     let cluster = cluster().await;
     for class in ["Rollouts", "Forge", "Standards"] {
         run_suite(&cluster, class, None);
     }
-}
-
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn imports_are_fenced_resumable_and_reconciled() {
-    run_suite(&cluster().await, "Imports", None);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -21,6 +21,7 @@ async fn account(cluster: &Cluster, slots: &str) -> String {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "full: whole-platform scenario"]
 async fn splits_unit_without_failed_request() {
     let cluster = cluster().await;
     let load = cluster.load(RATE, Mix::default(), 5).await.unwrap();
