@@ -284,7 +284,7 @@ impl Extract {
                         Err(Error(reason)) => reject(None, reason, None),
                     },
                     Err(cause) if is_first => {
-                        reject(None, format!("{}: {}", cause.field, cause.reason), Some(Box::new(cause)))
+                        reject(None, format!("{}: {}", cause.field, cause.reason), Some(Box::new(cause)));
                     }
                     Err(_) => {}
                 }

@@ -97,6 +97,7 @@ impl DriftLog {
             serving,
             checked_at: None,
             needs_reload: false,
+            has_readers: false,
             unverified: None,
             generation: 0,
         }

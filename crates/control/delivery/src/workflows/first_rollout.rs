@@ -60,7 +60,7 @@ async fn owned_application(ctx: &Context, release: &str) -> ApiResult<Option<App
 
 fn has_instances(app: &App, application: &str) -> bool {
     let observed = app.observed();
-    let reporting = observed.agents.values().filter(|agent| app.age_ms(agent.at) <= app.timing.fresh_ms);
+    let reporting = observed.agents.values().filter(|agent| app.age_ms(agent.at) <= app.timing().fresh_ms);
 
     reporting
         .flat_map(|agent| agent.report.instances.keys())

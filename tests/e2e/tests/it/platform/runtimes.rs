@@ -54,6 +54,7 @@ async fn kubernetes_platform(test: &str) -> Option<Cluster> {
     fs::write(env::var_os(ENV_ISOLATED).unwrap(), "").unwrap();
     let cluster =
         Cluster::prepare_in(Networks { prefix: PREFIX.to_owned(), launchers: Vec::new(), claim: None })
+            .and_then(Cluster::with_fast_failover)
             .unwrap();
     run(Command::new(&script)
         .args(["image", PLATFORM_IMAGE])
