@@ -95,11 +95,17 @@ impl DesiredState {
 
     /// All objects, each after those that it needs.
     pub(crate) fn objects(&self) -> Vec<Value> {
-        let workloads = || self.workloads.iter().filter(|workload| workload.waits_for.is_none());
+        let workloads = || self.workloads.iter().filter(|workload| !workload.credentials.is_empty());
         let namespaces: BTreeSet<String> =
             workloads().map(|workload| namespace_of(&workload.application)).collect();
         let shared = namespaces.iter().flat_map(|namespace| self.namespace_objects(namespace));
-        shared.chain(workloads().flat_map(|workload| self.workload_objects(workload))).collect()
+
+        // Only the Deployment waits for a binding: running Pods still need their files renewed.
+        let own = workloads().flat_map(|workload| {
+            let may_apply = |object: &Value| workload.waits_for.is_none() || object["kind"] != "Deployment";
+            self.workload_objects(workload).into_iter().filter(may_apply)
+        });
+        shared.chain(own).collect()
     }
 
     /// The quota is what admission has granted to the environment's applications, so every host computes the same.
