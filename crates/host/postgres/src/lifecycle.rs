@@ -197,11 +197,18 @@ impl Replica {
         let deadline = Instant::now() + START_WATCH;
         let mut pause = POLL;
         while Instant::now() < deadline {
-            if run.process.exited().is_some() {
+            // If another program has the port, the connection may hang while PostgreSQL exits.
+            let connected = tokio::select! {
+                biased;
+                _ = run.process.wait() => None,
+                connected = self.session() => Some(connected),
+            };
+            let Some(connected) = connected else {
                 self.is_stopped().await?;
                 return Err(PostgresError::NotStarted(startup_error(&log, log_from)));
-            }
-            match self.session().await {
+            };
+
+            match connected {
                 Ok(_) => return Ok(()),
                 Err(error) if error.sqlstate().is_some() => tracing::debug!(%error, "starting"),
                 Err(_) => {}

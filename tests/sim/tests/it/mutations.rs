@@ -34,6 +34,7 @@ const PROOF: &str = "what claims prove is complete";
 const SPLIT: &str = "no split brain";
 
 #[test]
+#[ignore = "full: hundreds of simulator seeds"]
 fn detects_skipped_lease_margin() {
     assert_detected(InjectedBug::SkipMargin, Scenario::Everything, SINGLE_PRIMARY);
 }
@@ -65,6 +66,7 @@ fn detects_unknown_as_absent() {
 }
 
 #[test]
+#[ignore = "full: hundreds of simulator seeds"]
 fn detects_forgotten_grants() {
     assert_detected(InjectedBug::ForgetGrants, Scenario::Everything, SINGLE_PRIMARY);
 }

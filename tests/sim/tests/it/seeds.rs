@@ -69,6 +69,7 @@ fn seed_ranges_are_disjoint() {
 }
 
 #[test]
+#[ignore = "full: hundreds of simulator seeds"]
 fn calm() {
     check_scenario(Scenario::Calm);
 }

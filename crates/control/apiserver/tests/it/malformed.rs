@@ -165,6 +165,7 @@ async fn rejects_malformed_http() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full: hundreds of streams or events"]
 async fn disconnects_stalled_watcher() {
     let server = TestServer::start().await;
     let mut body = data_center(11);

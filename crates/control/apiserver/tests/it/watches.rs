@@ -118,6 +118,7 @@ async fn follow(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full: hundreds of streams or events"]
 async fn resumes_without_gaps() {
     let server = TestServer::start().await;
     for n in 0..4_u8 {
@@ -181,6 +182,7 @@ async fn streams_routing_table() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full: hundreds of streams or events"]
 async fn limits_concurrent_watches() {
     let server = TestServer::start().await;
     let mut watches = Vec::new();

@@ -51,6 +51,7 @@ async fn replicates_metrics_and_alerts_on_outage() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full: waits for several scrapes"]
 async fn adopts_prometheus_after_crash() {
     let fixture = Fixture::new().await;
     let first = fixture.start(0);
@@ -96,6 +97,7 @@ async fn authorizes_reads_and_remote_write() {
 
 /// Grafana's Prometheus data source uses both GET and form POST.
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full: waits for several scrapes"]
 async fn supports_grafana_queries() {
     let fixture = Fixture::new().await;
     let collector = fixture.start(0);

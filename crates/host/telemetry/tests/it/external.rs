@@ -64,6 +64,7 @@ async fn check_external_server(
 }
 
 #[tokio::test(flavor = "multi_thread")]
+#[ignore = "full: waits for several scrapes"]
 async fn external_prometheus() {
     let fixture = Fixture::new().await;
     let (dir, address) = (TempDir::new().unwrap(), address(&fixture));

@@ -11,6 +11,7 @@ fn crate_dir() -> PathBuf {
 }
 
 #[test]
+#[ignore = "full: evaluates days of samples"]
 fn promtool_tests_pass() {
     let mut promtool = Command::new("promtool");
     let out =

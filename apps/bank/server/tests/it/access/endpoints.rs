@@ -291,6 +291,7 @@ fn hostile_requests(fixture: &Fixture, endpoint: &Endpoint) -> Vec<(String, Valu
 }
 
 #[tokio::test]
+#[ignore = "full: thousands of generated inputs"]
 async fn hostile_input_never_causes_5xx() {
     let fixture = Fixture::new().await;
     let mut failures = Vec::new();

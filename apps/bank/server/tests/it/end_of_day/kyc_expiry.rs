@@ -17,6 +17,7 @@ fn document(until: &str) -> Value {
 /// Two accounts each have a 12,000 yuan loan due on 28 February with 43.50 interest, a 3 yuan opening fee and
 /// a 5 yuan monthly fee. One is frozen by a court.
 #[tokio::test]
+#[ignore = "full: closes months of business days"]
 async fn collects_from_kyc_suspended_customer() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;

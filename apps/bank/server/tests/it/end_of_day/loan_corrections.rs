@@ -42,6 +42,7 @@ async fn assert_clean_audit(world: &World) {
 }
 
 #[tokio::test]
+#[ignore = "full: closes months of business days"]
 async fn back_valued_credit_cancels_penalty() {
     let (world, admin) = start().await;
     let (unpaid, paid_late) = (lend(&world).await.0, lend(&world).await.0);
@@ -65,6 +66,7 @@ async fn back_valued_credit_cancels_penalty() {
 }
 
 #[tokio::test]
+#[ignore = "full: closes months of business days"]
 async fn reverses_repayment_and_disbursement_with_approval() {
     let (world, admin) = start().await;
     staff(&world).await;

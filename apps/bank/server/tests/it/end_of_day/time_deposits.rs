@@ -45,6 +45,7 @@ async fn audit_all(admin: &Client, at_notice: &str) {
 }
 
 #[tokio::test]
+#[ignore = "full: closes months of business days"]
 async fn time_deposit_lifecycle() {
     let mut world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;
@@ -153,6 +154,7 @@ async fn time_deposit_lifecycle() {
 /// Saturday, 14 February, stops being a working day, which moves the maturity to Monday. A withdrawal must
 /// wait for Friday's end of day, which would otherwise overwrite it.
 #[tokio::test]
+#[ignore = "full: closes months of business days"]
 async fn maturity_adjustment_preserves_withdrawal() {
     let world = World::new(1).await;
     let admin = world.units[0].postgres.admin().await;

@@ -63,6 +63,7 @@ proptest! {
 
     /// A run with crashes passes the audit and produces the same ledger as a fault-free run.
     #[test]
+    #[ignore = "full: thousands of generated inputs"]
     fn crashes_preserve_ledger(seed: u64, chaos: u64) {
         let scenario = Scenario::new(seed, false);
         let calm = run(&scenario, None, None);
