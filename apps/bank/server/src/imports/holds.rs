@@ -9,6 +9,7 @@ use tokio_postgres::Row;
 use uuid::Uuid;
 
 use super::record::{Parsed, Record, Records, accepted, column, decimal, digest, fields};
+use crate::common::clock::now_in_china;
 use crate::common::rows::currency_of;
 
 const ACCOUNTS: &str = "
@@ -81,6 +82,7 @@ pub(super) async fn load(
     for (id, row) in stored(tx, &column(&rows, |hold| hold.id)).await? {
         terms.insert(id, (row.try_get("amount_minor")?, row.try_get("last_day")?, row.try_get("is_open")?));
     }
+    let today = now_in_china().date();
     let rows = accepted(rows, result, |hold| match terms.get(&hold.id) {
         Some(&(minor, last_day, is_open))
             if (minor, last_day) != (hold.minor, hold.last_day) || hold.is_open && !is_open =>
@@ -90,6 +92,11 @@ pub(super) async fn load(
         None if currencies.get(&hold.account).is_none_or(|currency| currency != hold.currency) => {
             Err("account: must be an open current account of the customer in this currency".to_owned())
         }
+        // It would count towards the control total without freezing anything.
+        None if !hold.is_open || hold.last_day < today => Err(
+            "a new hold must be in force; correct its state or last_day, or omit it and explain the break"
+                .to_owned(),
+        ),
         _ => Ok(hold),
     });
     let (ids, accounts, minors) =

@@ -124,6 +124,11 @@ async fn faulty_mapping_loses_no_freeze() {
     assert_eq!(rejections(&forgetful, &target).await, NONE);
     assert_eq!(breaks(&forgetful, &target).await, ["control-total ACCT.FREEZE-AMT: 1800.00, 0.00"]);
 
+    for lapsed in [("2999-01-15", "2001-01-15"), ("reference: freeze", "state: ended, reference: freeze")] {
+        let found = rejections(&migration.extract(lapsed), &target).await;
+        assert_eq!(found.iter().filter(|reason| reason.contains("must be in force")).count(), 2, "{found:?}");
+    }
+
     let incomplete = migration.extract((r#"P: "yes","#, ""));
     assert_eq!(
         rejections(&incomplete, &target).await,
